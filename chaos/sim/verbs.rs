@@ -380,7 +380,7 @@ impl World {
 /// Returns the settings to replicate from this host. `None` if the name is empty.
 fn standby(host: &str) -> Option<StandbyCluster> {
     let host = Some(host.to_owned()).filter(|host| !host.is_empty())?;
-    Some(StandbyCluster { host: Some(host), port: 5432, primary_slot_name: None })
+    Some(StandbyCluster { host: Some(host), port: 5432, ..StandbyCluster::default() })
 }
 
 pub(super) fn known(world: &World, name: &str) -> Result<NodeName, String> {

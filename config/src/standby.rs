@@ -16,6 +16,9 @@ pub struct StandbyCluster {
     pub port: u16,
     /// The existing slot on that server.
     pub primary_slot_name: Option<String>,
+    /// The name under which the leader connects to that server. `None`: `SCOPE/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub application_name: Option<String>,
 }
 
 /// The recovery parameters that the leader of a standby cluster takes from this section.
@@ -33,5 +36,6 @@ pub(crate) fn read(tree: &Node) -> Option<StandbyCluster> {
         host: read::text(section, "host").or_else(|| port.map(|_| "localhost".to_owned())),
         port: port.unwrap_or(5432),
         primary_slot_name: read::text(section, "primary_slot_name"),
+        application_name: read::text(section, "application_name"),
     })
 }

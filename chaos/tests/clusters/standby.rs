@@ -67,6 +67,11 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
         "site",
     )
     .await;
+    // Both sites have members named n1 and n2. The first one must be able to tell them apart.
+    let senders = "select application_name from pg_stat_replication where application_name !~ '^n'";
+    says(&main, primary, senders, &format!("site/{}", leader.name)).await;
+    site.patch_config_on(leader, &json!({"standby_cluster": {"application_name": "second"}})).await.unwrap();
+    says(&main, primary, senders, "second").await;
     for (node, delay) in [(leader, "100ms"), (follower, "0")] {
         says(&site, node, "show restore_command", "/bin/false").await;
         says(&site, node, "show recovery_min_apply_delay", delay).await;

@@ -90,6 +90,12 @@ pub(super) const KEYS: &[Key] = &[
     dynamic("standby_cluster.port", Kind::Integer(1, 65_535), "5432", "The port of that server."),
     dynamic("standby_cluster.primary_slot_name", Kind::Text, "", "The slot to stream from it."),
     dynamic(
+        "standby_cluster.application_name",
+        Kind::Text,
+        "",
+        "The name that this cluster has there. Default: SCOPE/NAME of its leader.",
+    ),
+    dynamic(
         "standby_cluster.create_replica_methods",
         Kind::Names,
         "",

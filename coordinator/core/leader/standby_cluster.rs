@@ -24,7 +24,7 @@ use crate::{peers, step_down};
 #[must_use]
 pub fn source(seen: &Observation) -> Option<Upstream> {
     let remote = seen.settings.standby_cluster.as_ref()?;
-    let StandbyCluster { host, port, primary_slot_name } = remote.clone();
+    let StandbyCluster { host, port, primary_slot_name, .. } = remote.clone();
     let (host, slot) = match host {
         Some(host) if !seen.me.tags.nostream => (host, primary_slot_name),
         // Only the archive of the other cluster is available.

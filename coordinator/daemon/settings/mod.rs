@@ -237,9 +237,12 @@ impl Settings {
             let passfile = target.login.password.is_some().then_some(self.paths.pgpass.as_path());
             // The other cluster may have a member with the same name. A slash makes the name
             // unique.
-            let name = match upstream.member {
-                Some(_) => self.node.name.to_string(),
-                None => format!("{}/{}", self.node.scope, self.node.name),
+            let named =
+                self.cluster.standby_cluster.as_ref().and_then(|remote| remote.application_name.clone());
+            let name = match (&upstream.member, named) {
+                (Some(_), _) => self.node.name.to_string(),
+                (None, Some(name)) => name,
+                (None, None) => format!("{}/{}", self.node.scope, self.node.name),
             };
             let mut info = Conninfo::primary(&target, &name, passfile, krbsrvname);
             if upstream.host.contains(',') {
