@@ -92,6 +92,20 @@ async fn a_second_node_of_the_same_name_is_refused() {
     refused_in(&cluster, &json!({"name": other(&name)}), &json!({"name": name}), &words).await.unwrap();
 }
 
+/// A new node is refused if its name gives the slot name of a member.
+#[tokio::test]
+async fn a_new_node_with_the_slot_name_of_a_member_is_refused() {
+    let cluster = Cluster::in_slot(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
+    first.start().unwrap();
+    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    second.edit(&json!({"name": "N1"})).unwrap();
+    second.start().unwrap();
+    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert!(second.log().contains("N1 and n1 give the same slot name"), "{}", second.log());
+    assert!(!second.data().join("PG_VERSION").exists());
+}
+
 /// A replica's data directory cannot create a new cluster (P163).
 #[tokio::test]
 async fn a_replica_that_is_first_is_refused() {

@@ -21,7 +21,7 @@ use crate::postgres::{Running, Slot};
 use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
 use crate::slots::wanted::{Kind, User, Wanted};
 use crate::step::{SlotChange, Step, Why};
-pub use problems::{Problem, problems};
+pub use problems::{Problem, problems, shared_slot};
 pub use standby_slots::{STANDBY_SLOTS, standby_slots};
 
 /// Returns the changes that the local slots need, according to the members and the cluster's

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use config::PermanentSlot;
+use config::{NodeName, PermanentSlot};
 use dcs::ClusterView;
 
 use crate::memory::Memory;
@@ -13,6 +13,7 @@ use crate::observation::Observation;
 use crate::postgres::{Running, Slot};
 use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
 use crate::slots::wanted::{Kind, Wanted, is_ignored, wanted};
+use crate::tags::slot_name;
 
 /// A slot that needs the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +37,15 @@ fn problem(slot: &str, cause: String, way_out: String) -> Problem {
 #[must_use]
 pub fn problems(seen: &Observation, memory: &Memory) -> Vec<Problem> {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return Vec::new() };
-    if !seen.settings.use_slots || seen.settings.standby_cluster.is_some() {
+    if !seen.settings.use_slots {
         return Vec::new();
+    }
+    let mut told = Vec::from_iter(shared_slot(view, &seen.me.name));
+    if seen.settings.standby_cluster.is_some() {
+        return told;
     }
     let original = has_originals(seen, running);
     let wanted = wanted(seen, memory, view);
-    let mut told = Vec::new();
     for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.permanent && original) {
         match running.slots.iter().find(|slot| slot.name == **name) {
             None => told.extend(missing(seen, memory, view, running, name)),
@@ -51,6 +55,17 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<Problem> {
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
     told.extend(unknown.filter_map(|slot| unnamed(seen, view, running, slot, original)));
     told
+}
+
+/// Reports another member whose name gives the same slot name as `me`, such as `db-1` and `DB_1`.
+/// A slot has only one reader, and a leader has no slot of its own name.
+#[must_use]
+pub fn shared_slot(view: &ClusterView, me: &NodeName) -> Option<Problem> {
+    let slot = slot_name(me.as_str());
+    let other = view.members.keys().find(|name| *name != me && slot_name(name.as_str()) == slot)?;
+    let cause = format!("the names {me} and {other} give the same slot name, so not both members can stream");
+    let way_out = "give one of them another name; in a slot name, upper and lower case are the same, and so are '-', '.' and '_'";
+    Some(problem(&slot, cause, String::from(way_out)))
 }
 
 /// Reports a slot that the last leader had and this server never had.

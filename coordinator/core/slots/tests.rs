@@ -115,3 +115,20 @@ fn a_slot_is_copied_once_the_standby_has_replayed_what_its_reader_has() {
     assert_eq!(copied(79, true), 0, "its copy would begin behind the end of the WAL here");
     assert_eq!(copied(80, false), 0, "the leader does not know what this standby needs");
 }
+
+#[test]
+fn two_members_whose_names_give_one_slot_name_are_reported() {
+    let long = "n".repeat(63);
+    let (first, second) = (format!("{long}1"), format!("{long}2"));
+    for (me, other, is_shared) in
+        [("db-1", "db_1", true), ("db", "DB", true), (&first, &second, true), ("db-1", "db-2", false)]
+    {
+        let mut view = view(Status::default());
+        view.members = [me, other].map(|name| (sample::name(name), dcs::Member::default())).into();
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.me.name = sample::name(me);
+        let told = problems(&seen, &memory());
+        let names_both = |one: &Problem| one.stops && one.cause.contains(me) && one.cause.contains(other);
+        assert_eq!(told.iter().any(names_both), is_shared, "{told:?}");
+    }
+}

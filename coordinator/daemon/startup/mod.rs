@@ -146,6 +146,12 @@ async fn with_store(mut found: Found, retries: Retries) -> anyhow::Result<i32> {
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
     }
+    // A node with data may be the primary, so it starts. The main loop then reports the problem.
+    if let Some(shared) = coordinator::slots::shared_slot(&view, &node.name)
+        && matches!(paths.data_dir.join("PG_VERSION").try_exists(), Ok(false))
+    {
+        bail!("Can't start; {}: {}", shared.cause, shared.way_out);
+    }
 
     let (cluster, warned) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
     let settings = Arc::new(Settings::new(node.clone(), Arc::new(cluster), version));
