@@ -400,21 +400,38 @@ async fn a_stranger_under_a_members_name_is_ended() {
     let (leader, _) = cluster.roles().await.unwrap();
     let aside = cluster.dir().join("stranger");
     std::fs::create_dir_all(&aside).unwrap();
-    let mut stranger = Command::new(cluster.tools.postgres.join("pg_receivewal"))
-        .args(["-h", &leader.postgres.ip().to_string(), "-p", &leader.postgres.port().to_string()])
-        .args(["-U", "replicator", "--no-loop", "-D"])
-        .arg(&aside)
-        .env("PGPASSWORD", REPLICATION_PASSWORD)
-        .env("PGAPPNAME", &standbys[0])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
+    // Postgres ignores upper and lower case in this name. A slot of its own does not help the stranger.
+    leader.sql("select pg_create_physical_replication_slot('stranger', true)").await.unwrap();
+    let name = &standbys[0];
+    for (name, slot) in [(name, None), (&name.to_uppercase(), None), (name, Some("--slot=stranger"))] {
+        let mut stranger = Command::new(cluster.tools.postgres.join("pg_receivewal"))
+            .args(["-h", &leader.postgres.ip().to_string(), "-p", &leader.postgres.port().to_string()])
+            .args(["-U", "replicator", "--no-loop", "-D"])
+            .arg(&aside)
+            .args(slot)
+            .env("PGPASSWORD", REPLICATION_PASSWORD)
+            .env("PGAPPNAME", name)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let ended = until(PATIENCE, "the end of the stranger", async || Ok(stranger.try_wait()?));
+        let ended = ended.await;
+        // It has already ended, or the test will fail.
+        let _ = stranger.kill();
+        cluster.explain(ended).unwrap();
+        cluster.wait_log(leader, &format!("it calls itself {name} "), PATIENCE).await.unwrap();
+    }
+    cluster
+        .wait_answer(
+            leader,
+            "select active from pg_replication_slots where slot_name = 'stranger'",
+            "f",
+            PATIENCE,
+        )
+        .await
         .unwrap();
-    let ended = until(PATIENCE, "the end of the stranger", async || Ok(stranger.try_wait()?));
-    let ended = ended.await;
-    // It has already ended, or the test will fail.
-    let _ = stranger.kill();
-    cluster.explain(ended).unwrap();
+    leader.sql("select pg_drop_replication_slot('stranger')").await.unwrap();
     cluster.wait_log(leader, "does not use that member's slot", PATIENCE).await.unwrap();
     let told = until(PATIENCE, "how long it was there", async || {
         let page = leader.get("/metrics").await?.body;

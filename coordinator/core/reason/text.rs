@@ -46,7 +46,7 @@ impl fmt::Display for Reason {
             Self::WrongCluster { here, cluster } => wrong_cluster(f, *here, *cluster),
             Self::LookFirst => f.write_str("looking at the data directory first"),
             Self::UnreadableData(why) => write!(f, "the data directory cannot be checked ({why}); nothing is touched until a person has looked"),
-            Self::ReplicaWithoutCluster => f.write_str("this data directory is a replica's and the cluster was never initialised: start the primary's node first"),
+            Self::ReplicaWithoutCluster => f.write_str("this data directory is a replica's and the cluster was never initialised: start the primary's node first; if it is a restored backup that should lead, rename its standby.signal to recovery.signal"),
             Self::OldKey(name) => write!(f, "the store has old records again (a backup of it was put back), and by them {name} leads: waiting for that key to run out; if {name} really leads now and its data is to stay, clone this node again (matriarchctl reinit)"),
             Self::RecordsLost => f.write_str("the store lost the cluster's records: waiting for the node that led last to write them again: start it; if it is gone for good, name another and accept the loss (matriarchctl failover); if a new cluster is meant, restart the daemons that have no data"),
             Self::ToxicData(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to rewind from again"),

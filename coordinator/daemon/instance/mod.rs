@@ -370,7 +370,10 @@ impl Instance {
                 (self.open, self.shut, self.locked_out) = (now, None, None);
             }
             Err(error) => match error.refused_login() {
-                Some(why) => self.kept_out(why, now),
+                Some(why) => match error.login_advice() {
+                    Some(advice) => self.kept_out(format!("{why} ({advice})"), now),
+                    None => self.kept_out(why, now),
+                },
                 None => {
                     if let Some(why) = error.fault().filter(|why| self.said.news("open", why, now)) {
                         tracing::warn!("Postgres runs and opens no session: {why}");

@@ -160,7 +160,15 @@ pub fn gist(failure: &str) -> String {
     let why = ["FATAL:", "PANIC:", "ERROR:", "error:"].iter().find_map(|word| {
         rest.lines().rev().find_map(|line| line.find(word).and_then(|from| line.get(from..)))
     });
-    format!("{first} {}", why.or(rest.lines().last()).unwrap_or_default().trim())
+    let why = why.or(rest.lines().last()).unwrap_or_default().trim();
+    // For an error in a configuration file, Postgres writes the cause into an earlier line.
+    let is_summary =
+        why.ends_with("contains errors") || why.contains("could not load ") && why.ends_with(".conf");
+    let before = rest.lines().take_while(|line| is_summary && !line.contains(why));
+    match before.filter_map(|line| line.split_once("LOG:")).last() {
+        Some((_, cause)) => format!("{first} {why}: {}", cause.trim()),
+        None => format!("{first} {why}"),
+    }
 }
 
 /// Converts a moment in the past to epoch seconds.
@@ -178,6 +186,19 @@ mod tests {
 
     fn told(retries: &Retries, now: u64) -> Vec<(String, u32, String)> {
         retries.told(at(now)).into_iter().map(|one| (one.what, one.tries, one.cause)).collect()
+    }
+
+    #[test]
+    fn an_error_in_a_configuration_file_is_told_with_its_cause() {
+        let told = |cause: &str, fatal: &str| {
+            gist(&format!(
+                "ended:\n[7] LOG:  starting\n[7] LOG:  {cause}\n[7] FATAL:  {fatal}\n[7] LOG:  shut down"
+            ))
+        };
+        for fatal in ["could not load pg_hba.conf", "configuration file \"a.conf\" contains errors"] {
+            assert_eq!(told("no such file", fatal), format!("ended: FATAL:  {fatal}: no such file"));
+        }
+        assert_eq!(told("listening", "no room"), "ended: FATAL:  no room");
     }
 
     #[test]

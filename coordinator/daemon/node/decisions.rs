@@ -400,7 +400,7 @@ impl Node {
         self.retries.state(
             LOGIN,
             self.postgres.instance.locked_out(),
-            "correct postgresql.authentication.superuser, then matriarchctl reload; clients are served meanwhile",
+            "correct what the server says, or postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
         );
         self.retries.state(FAILSAFE, self.failsafe.unwritten(), "look whether the store takes writes");
         let alive = self.lease.state.borrow().alive.clone();

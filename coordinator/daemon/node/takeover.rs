@@ -180,9 +180,10 @@ pub async fn examine(settings: &Settings) -> LoginProblems {
 
 fn no_session(settings: &Settings, error: &QueryError) -> String {
     let target = settings.local();
-    match error.refused_login() {
-        Some(why) => wrong_password("superuser", &target.login.user, &why),
-        None => format!(
+    match (error.refused_login(), error.login_advice()) {
+        (Some(why), Some(advice)) => format!("{} cannot log in ({why}): {advice}", target.login.user),
+        (Some(why), None) => wrong_password("superuser", &target.login.user, &why),
+        (None, _) => format!(
             "{}; correct postgresql.listen, or unix_socket_directories if use_unix_socket is on",
             chain(error)
         ),

@@ -196,6 +196,12 @@ pub async fn pending_restart(
         let chosen = field(6) == "t" && field(5) != "t";
         let same = match name.as_str() {
             "cluster_name" => setting == shown_name(new, session.version()),
+            // The server raises a lower value to its minimum of 4 blocks without a message.
+            "wal_buffers"
+                if quantity::in_unit(new, "8kB").is_some_and(|blocks| (0.0..4.0).contains(&blocks)) =>
+            {
+                setting == "4"
+            }
             // Addresses and paths are shown as they were configured.
             _ => takes.is_same(&setting, new),
         };

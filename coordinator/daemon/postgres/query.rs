@@ -352,7 +352,8 @@ impl ConnectError {
 }
 
 /// Parameters that each role may set, in all supported versions.
-const NEEDED: [(&str, &str); 12] = [
+const NEEDED: [(&str, &str); 13] = [
+    ("post_auth_delay", "0"),
     ("role", "none"),
     ("default_transaction_isolation", "read\\ committed"),
     ("default_transaction_read_only", "off"),
@@ -439,6 +440,20 @@ impl QueryError {
             None => reason == "password missing",
         };
         refused.then(|| reason.clone())
+    }
+
+    /// Returns what to correct if a login was refused for another reason than its password.
+    pub fn login_advice(&self) -> Option<&'static str> {
+        let Self::Connect { reason, code, .. } = self else { return None };
+        match code.as_deref()? {
+            "3D000" => Some("create this database, or name another one in postgresql.database"),
+            "53300" => Some("end some sessions, or raise max_connections"),
+            "28000" if reason.contains("pg_hba.conf") => {
+                Some("add a line for this role and address to pg_hba.conf, and reload Postgres")
+            }
+            "28000" => Some("let this role log in, or name another one in postgresql.authentication"),
+            _ => None,
+        }
     }
 
     /// Returns true if the session or the server was ended during the query (class 57).

@@ -51,7 +51,41 @@ pub async fn obstacle(
     if let Some(wrong) = access_rule(session).await {
         return Some(wrong);
     }
+    if let Some(wrong) = too_low_for_the_data(session, command_line).await {
+        return Some(wrong);
+    }
     missing_library(session, server, &libraries).await
+}
+
+/// Returns a parameter that is too low for the replication slots or the prepared transactions of
+/// this server. Postgres finds that only when it reads them from disk at a start.
+pub async fn too_low_for_the_data(
+    session: &Session,
+    parameters: &BTreeMap<String, String>,
+) -> Option<String> {
+    let rows = session
+        .simple(
+            "SELECT count(*), (SELECT count(*) FROM pg_prepared_xacts), \
+             string_agg(slot_name, ', ') FILTER (WHERE slot_type = 'logical') \
+             FROM pg_replication_slots WHERE NOT temporary",
+        )
+        .await;
+    let [slots, prepared, logical] = <[_; 3]>::try_from(rows.ok()?.into_iter().next()?).ok()?;
+    let level = parameters.get("wal_level").filter(|level| !level.eq_ignore_ascii_case("logical"));
+    if let (Some(level), Some(logical)) = (level, logical) {
+        return Some(format!(
+            "wal_level is {level}, and there are logical replication slots: first drop {logical}"
+        ));
+    }
+    let counts = [
+        ("max_replication_slots", slots, "replication slots (pg_replication_slots)"),
+        ("max_prepared_transactions", prepared, "prepared transactions (pg_prepared_xacts)"),
+    ];
+    counts.into_iter().find_map(|(name, count, what)| {
+        let (limit, count) = (quantity::in_unit(parameters.get(name)?, "")?, count?.parse::<f64>().ok()?);
+        (limit < count)
+            .then(|| format!("{name} is {limit}, which is lower than the number of {what}, {count}"))
+    })
 }
 
 /// Returns the first invalid line of `pg_hba.conf`.
@@ -100,6 +134,12 @@ const FEWEST_BUFFERS: f64 = 16.0;
 pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
     if let Some(why) = log_directory(paths, new).filter(|_| log_directory(paths, old).is_none()) {
         return Some(why);
+    }
+    let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
+    if delay(new) > delay(old).or(Some(0.0)) {
+        return Some(
+            "pre_auth_delay makes each login wait, and matriarch would not get in in time".to_owned(),
+        );
     }
     let why = start(paths, new, &old.parameters).await?;
     match start(paths, old, &old.parameters).await {
@@ -245,7 +285,7 @@ impl Scratch {
             }
             parameters.insert(parameter.to_owned(), own.display().to_string());
         }
-        let sessions = parameters.remove("session_preload_libraries").unwrap_or_default();
+        let sessions = session_libraries(&mut parameters);
         if !sessions.trim().is_empty() {
             // There are no sessions in the test, so load the libraries of sessions at the start.
             let all = parameters.entry("shared_preload_libraries".to_owned()).or_default();
@@ -262,6 +302,19 @@ impl Scratch {
     fn remove(&self) -> io::Result<()> {
         fs::remove_dir_all(&self.0)
     }
+}
+
+/// Removes the lists of libraries that each session loads, and returns them as one list. Those of
+/// `local_preload_libraries` are in the folder `plugins`.
+fn session_libraries(parameters: &mut BTreeMap<String, String>) -> String {
+    let local = parameters.remove("local_preload_libraries").unwrap_or_default();
+    let local = local.split(',').map(|name| name.trim().trim_matches('"')).filter(|name| !name.is_empty());
+    let local = local.map(|name| match name.contains('/') {
+        true => format!("\"{name}\""),
+        false => format!("\"$libdir/plugins/{name}\""),
+    });
+    let all = parameters.remove("session_preload_libraries").filter(|list| !list.trim().is_empty());
+    all.into_iter().chain(local).collect::<Vec<_>>().join(",")
 }
 
 /// Returns true if an entry of the data directory does not belong to Postgres.

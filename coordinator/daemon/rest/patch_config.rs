@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::postgres::conf::Conf;
 use crate::postgres::parameters::Catalog;
+use crate::postgres::query::{Session, Terms};
 use crate::postgres::{parameters, start_check};
 use crate::settings::Settings;
 use crate::settings::source::Source;
@@ -104,7 +105,11 @@ impl Trial {
                 fitted.ok().map(|_| conf)
             };
             let (old, new) = (fitted(old).await?, fitted(new).await?);
-            if let Some(why) = start_check::refusal(&paths, &old, &new).await {
+            let refusal = match too_low_for_the_data(&after, &old, &new).await {
+                None => start_check::refusal(&paths, &old, &new).await,
+                found => found,
+            };
+            if let Some(why) = refusal {
                 return Some(format!(
                     "Postgres would not start with these settings: {why}; nothing was changed"
                 ));
@@ -112,6 +117,13 @@ impl Trial {
         }
         None
     }
+}
+
+/// Returns a parameter that is enough for the data of the local server in `old`, and too low in `new`.
+async fn too_low_for_the_data(settings: &Settings, old: &Conf, new: &Conf) -> Option<String> {
+    let session = Session::open(&settings.local(), Terms::default()).await.ok()?;
+    let why = start_check::too_low_for_the_data(&session, &new.parameters).await?;
+    start_check::too_low_for_the_data(&session, &old.parameters).await.is_none().then_some(why)
 }
 
 /// Returns why `pg_hba` would refuse the daemon's own roles.

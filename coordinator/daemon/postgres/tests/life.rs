@@ -434,3 +434,49 @@ fn a_shut_door_is_noticed() {
         status_query::knock(&node.target(), LONG).await.unwrap();
     });
 }
+
+/// A lock, a snapshot, an open cursor, paused replay or a delay holds up replay. The standby is promoted
+/// all the same, with all rows.
+#[test]
+fn nothing_that_holds_up_replay_holds_up_a_promotion() {
+    real(async |bench: &Bench| {
+        let (primary, _postmaster, session) = bench.primary("n1").await;
+        session.simple("CREATE TABLE public.last (i int)").await.unwrap();
+        let cases: [(&[&str], &[&str]); 5] = [
+            (&["BEGIN; LOCK public.t IN ACCESS SHARE MODE"], &["DROP TABLE public.t"]),
+            (
+                &["BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"],
+                &["DELETE FROM public.t", "VACUUM public.t"],
+            ),
+            (
+                &["BEGIN; DECLARE c CURSOR FOR SELECT * FROM public.t; FETCH 1 FROM c"],
+                &["BEGIN; INSERT INTO public.t VALUES (0); ROLLBACK", "VACUUM FREEZE public.t"],
+            ),
+            (&["SELECT pg_wal_replay_pause()"], &[]),
+            (&["ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()"], &[]),
+        ];
+        session.simple("ALTER SYSTEM SET max_standby_streaming_delay = -1").await.unwrap();
+        session.simple("ALTER SYSTEM SET max_standby_archive_delay = -1").await.unwrap();
+        for (number, (on_standby, on_primary)) in cases.into_iter().enumerate() {
+            let table =
+                "DROP TABLE IF EXISTS public.t; CREATE TABLE public.t AS SELECT generate_series(1, 9) i";
+            session.simple(table).await.unwrap();
+            let (standby, postmaster, own) = bench.standby(&format!("s{number}"), &primary).await;
+            let reader = standby.session().await;
+            for sql in on_standby {
+                reader.simple(sql).await.unwrap();
+            }
+            for sql in on_primary.iter().chain(&["INSERT INTO public.last VALUES (1)"]) {
+                session.simple(sql).await.unwrap();
+            }
+            let sent = session.simple("SELECT pg_current_wal_flush_lsn()").await.unwrap();
+            let arrived =
+                format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{}'", sent[0][0].as_ref().unwrap());
+            until("the WAL has arrived", async || !own.simple(&arrived).await.unwrap().is_empty()).await;
+            promote(&standby.paths, &postmaster, &own, LONG, || true).await.unwrap();
+            let rows = own.simple("SELECT count(*) FROM public.last").await.unwrap();
+            assert_eq!(rows, [[Some((number + 1).to_string())]], "{on_standby:?}");
+            start_stop::stop(&standby.paths, &postmaster, Stop::Immediate, LONG).await.unwrap();
+        }
+    });
+}

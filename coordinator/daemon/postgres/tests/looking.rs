@@ -8,10 +8,10 @@ use dcs::Moment;
 
 use super::{Bench, real};
 use super::{LONG, until};
-use crate::postgres::parameters::{Catalog, pending_restart};
+use crate::postgres::parameters::{Catalog, are_lower, pending_restart};
 use crate::postgres::query::{QueryError, Terms};
 use crate::postgres::start_stop::{Start, Stop};
-use crate::postgres::{Session, files, initdb, process, start_check, start_stop};
+use crate::postgres::{Session, controldata, files, initdb, process, start_check, start_stop};
 
 #[test]
 fn a_look_tells_everything_of_a_primary() {
@@ -373,6 +373,8 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
         }
         session.simple("SELECT pg_reload_conf()").await.unwrap();
         let (_standby, _standby_postmaster, standby) = bench.standby("n2", &node).await;
+        session.simple("ALTER SYSTEM SET post_auth_delay = 600").await.unwrap();
+        session.simple("SELECT pg_reload_conf()").await.unwrap();
         let primary = node.session().await;
         primary.simple("CREATE TABLE public.seen (i int)").await.unwrap();
         for session in [primary, standby] {
@@ -381,6 +383,44 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
             let rows = session.simple("SELECT current_user, '\\'::text, '\\x01'::bytea").await.unwrap();
             let texts: Vec<_> = rows.into_iter().flatten().flatten().collect();
             assert_eq!(texts, ["admin", "\\", "\\x01"]);
+        }
+    });
+}
+
+/// The server shows these values in another form than they were written. No restart changes that.
+#[test]
+fn no_restart_is_pending_for_a_value_in_another_form() {
+    real(async |bench: &Bench| {
+        let (mut node, postmaster, session) = bench.primary("n1").await;
+        drop(session);
+        start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        let written = [
+            ("wal_buffers", "16kB"),
+            ("shared_buffers", "0.02GB"),
+            ("max_connections", "0x20"),
+            ("max_prepared_transactions", "010"),
+            ("autovacuum_freeze_max_age", "2e8"),
+            ("track_commit_timestamp", "tr"),
+            ("wal_level", "hot_standby"),
+        ];
+        node.parameters.extend(written.map(|(name, value)| (name.into(), value.into())));
+        node.follow(None);
+        let (_postmaster, session) = node.start(Start::Primary).await;
+        assert_eq!(pending_restart(&session, &node.parameters).await.unwrap(), BTreeMap::new());
+    });
+}
+
+/// Postgres ends a standby that is promoted with any of these parameters below the primary's value.
+#[test]
+fn each_parameter_below_that_of_the_primary_is_noticed() {
+    real(async |bench: &Bench| {
+        let (node, _postmaster, session) = bench.primary("n1").await;
+        let limits = controldata::read(&node.paths).await.unwrap().limits;
+        assert!(limits.len() == 5 && !are_lower(&session, &limits).await.unwrap(), "{limits:?}");
+        for (name, value) in &limits {
+            let mut raised = limits.clone();
+            raised.insert(name, value + 1);
+            assert!(are_lower(&session, &raised).await.unwrap(), "{name}");
         }
     });
 }

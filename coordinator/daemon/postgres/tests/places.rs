@@ -99,6 +99,19 @@ fn logins_are_tried_before_a_takeover() {
         };
         super::until("the wrong password is refused", async || refused("wrong").await).await;
         assert!(!refused("right").await);
+
+        // These refusals are not about the password, so the advice is another one.
+        let advises = async |words: &str| {
+            let found = takeover::examine(&right).await.obstacles;
+            found.iter().any(|one| one.contains(words) && !one.contains("PASSWORD"))
+        };
+        fs::write(node.paths.hba(), "local all rewinder trust\n").unwrap();
+        postmaster.signal(Signal::HUP).unwrap();
+        super::until("a line is missing", async || advises("add a line for this role").await).await;
+        fs::write(node.paths.hba(), "local all all trust\n").unwrap();
+        postmaster.signal(Signal::HUP).unwrap();
+        session.simple("ALTER ROLE admin NOLOGIN").await.unwrap();
+        super::until("the role may not log in", async || advises("let this role log in").await).await;
     });
 }
 
@@ -159,6 +172,8 @@ fn settings_with_which_no_server_starts_are_found() {
         for (name, value, told) in [
             ("shared_preload_libraries", "not_there", "not_there"),
             ("session_preload_libraries", "not_there", "not_there"),
+            ("local_preload_libraries", "not_there", "plugins/not_there"),
+            ("pre_auth_delay", "60", "each login"),
             ("ssl", "on", "server.crt"),
             ("shared_buffers", "900GB", "memory"),
             ("wal_level", "minimal", "wal_level"),
@@ -184,5 +199,41 @@ fn settings_with_which_no_server_starts_are_found() {
         // An error that already existed does not prevent another change.
         assert_eq!(start_check::refusal(&node.paths, &with("ssl", "on"), &with("ssl", "on")).await, None);
         session.simple("SELECT 1").await.unwrap();
+    });
+}
+
+/// A server with slots or prepared transactions does not start with every value. Its restart is refused.
+#[test]
+fn settings_that_are_too_low_for_the_data_are_found() {
+    real(async |bench: &Bench| {
+        let (mut node, postmaster, session) = bench.primary("n1").await;
+        drop(session);
+        start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        let enough =
+            [("wal_level", "logical"), ("max_replication_slots", "2"), ("max_prepared_transactions", "1")];
+        node.parameters.extend(enough.map(|(name, value)| (name.into(), value.into())));
+        node.follow(None);
+        let (_postmaster, session) = node.start(Start::Primary).await;
+        for sql in [
+            "SELECT pg_create_logical_replication_slot('changes', 'pgoutput')",
+            "SELECT pg_create_physical_replication_slot('n2')",
+            "BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'open'",
+        ] {
+            session.simple(sql).await.unwrap();
+        }
+        let obstacle = async |name: &str, value: &str| {
+            let mut line = conf::command_line(&node.parameters);
+            line.insert(name.to_owned(), value.to_owned());
+            start_check::obstacle(&node.paths, &line, Some(&session), &node.target()).await
+        };
+        for (name, value) in enough {
+            assert_eq!(obstacle(name, value).await, None, "{name}");
+        }
+        for (name, value) in
+            [("wal_level", "replica"), ("max_replication_slots", "1"), ("max_prepared_transactions", "0")]
+        {
+            let why = obstacle(name, value).await;
+            assert!(why.as_ref().is_some_and(|why| why.starts_with(name)), "{name}: {why:?}");
+        }
     });
 }
