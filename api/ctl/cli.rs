@@ -5,21 +5,21 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::commands::approvals::Approvals;
-use crate::commands::audit::Audit;
-use crate::commands::backup::Backup;
-use crate::commands::connection_string::Driver;
-use crate::commands::haproxy::Group;
-use crate::commands::quarantine::Quarantine;
-use crate::commands::standby_cluster::{Demotion, Promotion};
-use crate::commands::store::Store;
-use crate::output::Format;
+use crate::commands::approvals::ApprovalsCommand;
+use crate::commands::audit::AuditArgs;
+use crate::commands::backup::BackupCommand;
+use crate::commands::connection_string::ClientDriver;
+use crate::commands::haproxy::HaproxyListener;
+use crate::commands::quarantine::QuarantineCommand;
+use crate::commands::standby_cluster::{DemoteClusterArgs, PromoteClusterArgs};
+use crate::commands::store::StoreCommand;
+use crate::output::OutputFormat;
 
 /// Show and control a matriarch or Patroni cluster.
 #[derive(Debug, Parser)]
 #[command(name = "matriarchctl", version, max_term_width = 100)]
 #[command(arg_required_else_help = true, args_override_self = true)]
-pub struct Arguments {
+pub struct CtlArgs {
     /// Configuration file: a node's file, or one with the store's section only.
     /// [env: MATRIARCHCTL_CONFIG_FILE, PATRONICTL_CONFIG_FILE] [default: ~/.config/patroni/patronictl.yaml, else /etc/matriarch/matriarch.yml]
     #[arg(short = 'c', long, value_name = "FILE")]
@@ -38,28 +38,28 @@ pub struct Arguments {
     pub user: Option<String>,
     /// What to do.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CtlCommand,
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CtlCommand {
     /// Show the members: role, state, timeline, lag
-    List(List),
+    List(ListArgs),
     /// Show the members as a tree: each one below the member that it replicates from
-    Topology(Topology),
+    Topology(TopologyArgs),
     /// Show the cluster live in a terminal, with keys for why, events and switchover
     Top {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
     },
     /// Show past failovers and switchovers
     History {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
     /// Show the versions of matriarchctl, of the members and of their Postgres
     Version {
@@ -71,53 +71,53 @@ pub enum Command {
     /// Print host and port of a member, by default of the leader
     Dsn {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         #[command(flatten)]
-        whom: Whom,
+        member_choice: MemberChoice,
     },
     /// Print a connection string for an application, which finds the primary itself
-    ConnectionString(ConnectionString),
+    ConnectionString(ConnectionStringArgs),
     /// Print an HAProxy configuration for this cluster
-    Haproxy(Haproxy),
+    Haproxy(HaproxyArgs),
     /// Run SQL on a member, by default on the leader
-    Query(Query),
+    Query(QueryArgs),
     /// Show the settings of the whole cluster
     ShowConfig {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
     },
     /// Change the settings of the whole cluster; opens $EDITOR if no change is given
-    EditConfig(EditConfig),
+    EditConfig(EditConfigArgs),
     /// Show the reason for each member's last decision, and what prevents it from becoming leader
-    Why(Why),
+    Why(WhyArgs),
     /// Make a healthy replica the leader, without losing data
-    Switchover(Switchover),
+    Switchover(SwitchoverArgs),
     /// Make a replica the leader, even if there is no healthy leader
     Failover {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         /// The new leader
         #[arg(long, value_name = "MEMBER")]
         candidate: Option<String>,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Restart Postgres on members
-    Restart(Restart),
+    Restart(RestartArgs),
     /// Reload the configuration of members
     Reload {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
         /// Only members with this role
         #[arg(short, long, value_enum, default_value = "any")]
-        role: Role,
+        role: RoleArg,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Replace the data of replicas by a new copy
     Reinit {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
         /// Copy from the leader, even if the configuration prefers another source
         #[arg(long)]
         from_leader: bool,
@@ -125,16 +125,16 @@ pub enum Command {
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Disable automatic failover
-    Pause(Pause),
+    Pause(PauseArgs),
     /// Enable automatic failover again
-    Resume(Pause),
+    Resume(PauseArgs),
     /// Make this cluster a standby cluster of another one: it becomes read-only
-    DemoteCluster(Demotion),
+    DemoteCluster(DemoteClusterArgs),
     /// Promote a standby cluster, so that it accepts writes
-    PromoteCluster(Promotion),
+    PromoteCluster(PromoteClusterArgs),
     /// Cancel a scheduled restart or switchover
     Flush {
         /// CLUSTER [MEMBER]... restart|switchover
@@ -142,40 +142,40 @@ pub enum Command {
         words: Vec<String>,
         /// Only members with this role
         #[arg(short, long, value_enum, default_value = "any")]
-        role: Role,
+        role: RoleArg,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Stop a member's daemon for an upgrade and leave its Postgres running
     Handover {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Show and change the members of the embedded store, move to another store, back up and restore
     Store {
         #[command(subcommand)]
-        verb: Store,
+        verb: StoreCommand,
     },
     /// Show, make and verify the backups of the cluster
     Backup {
         #[command(subcommand)]
-        verb: Backup,
+        verb: BackupCommand,
     },
     /// Restore the whole cluster to an earlier time: make a copy, look at it, then accept it
-    Restore(Restore),
+    Restore(RestoreArgs),
     /// Show, open, restore or delete the data directories in the members' quarantines
     Quarantine {
         #[command(subcommand)]
-        verb: Quarantine,
+        verb: QuarantineCommand,
     },
     /// Show the audit log: who changed the members' data directories and why; or verify this log
-    Audit(Audit),
+    Audit(AuditArgs),
     /// Show, request or approve actions that can lose data
     Approvals {
         #[command(subcommand)]
-        verb: Approvals,
+        verb: ApprovalsCommand,
     },
     /// Ask for a new password and print its hash, for matriarch.users.NAME.password
     HashPassword,
@@ -185,20 +185,20 @@ pub enum Command {
         cluster: String,
         /// Output format of the member list, which is shown first
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
 }
 
 /// The cluster a command is about.
 #[derive(Debug, Args)]
-pub struct ClusterName {
+pub struct ClusterArg {
     /// The cluster [default: scope of the configuration file]
     pub cluster: Option<String>,
 }
 
 /// The members a command is about.
 #[derive(Debug, Args)]
-pub struct Members {
+pub struct MembersArgs {
     /// The cluster [default: scope of the configuration file]
     pub cluster: Option<String>,
     /// Only these members
@@ -207,7 +207,7 @@ pub struct Members {
 
 /// Whether to ask first.
 #[derive(Debug, Args)]
-pub struct Force {
+pub struct ForceArg {
     /// Do not ask
     #[arg(long, visible_alias = "yes", short_alias = 'y')]
     pub force: bool,
@@ -215,7 +215,7 @@ pub struct Force {
 
 /// Repetition.
 #[derive(Debug, Args, Clone, Copy)]
-pub struct Watch {
+pub struct WatchArgs {
     /// Repeat every 2 seconds
     #[arg(short = 'W')]
     pub every_two: bool,
@@ -226,10 +226,10 @@ pub struct Watch {
 
 /// One member by role or name.
 #[derive(Debug, Args)]
-pub struct Whom {
+pub struct MemberChoice {
     /// A member with this role
     #[arg(short, long, value_enum, conflicts_with = "member")]
-    pub role: Option<Role>,
+    pub role: Option<RoleArg>,
     /// This member
     #[arg(short, long)]
     pub member: Option<String>,
@@ -237,7 +237,7 @@ pub struct Whom {
 
 /// What a member is to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub enum RoleArg {
     /// Holds the leader lease.
     Leader,
     /// Leads and accepts writes.
@@ -255,9 +255,9 @@ pub enum Role {
 /// `restore`.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, args = ["to", "accept", "undo"])]
-pub struct Restore {
+pub struct RestoreArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// Make a copy of the cluster as it was at this time, and print how to look at it. The cluster is
     /// not changed. The time is such as "2026-12-24 17:45" (local time), or 10min for ten minutes ago,
     /// or an LSN
@@ -270,12 +270,12 @@ pub struct Restore {
     #[arg(long)]
     pub undo: bool,
     #[command(flatten)]
-    pub force: Force,
+    pub force: ForceArg,
 }
 
 /// `list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub struct ListArgs {
     /// The clusters [default: scope of the configuration file]
     pub clusters: Vec<String>,
     /// Always show pending and scheduled restarts and tags
@@ -286,25 +286,25 @@ pub struct List {
     pub timestamp: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
-    pub format: Format,
+    pub format: OutputFormat,
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// `topology`.
 #[derive(Debug, Args)]
-pub struct Topology {
+pub struct TopologyArgs {
     /// The clusters [default: scope of the configuration file]
     pub clusters: Vec<String>,
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// `why`.
 #[derive(Debug, Args)]
-pub struct Why {
+pub struct WhyArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// Only this member
     #[arg(short, long)]
     pub member: Option<String>,
@@ -320,17 +320,17 @@ pub struct Why {
     pub file: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
-    pub format: Format,
+    pub format: OutputFormat,
 }
 
 /// `connection-string`.
 #[derive(Debug, Args)]
-pub struct ConnectionString {
+pub struct ConnectionStringArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// The driver of the application
     #[arg(long, value_enum, default_value = "libpq")]
-    pub driver: Driver,
+    pub driver: ClientDriver,
     /// Database
     #[arg(short, long, default_value = "postgres")]
     pub dbname: String,
@@ -341,9 +341,9 @@ pub struct ConnectionString {
 
 /// `haproxy`.
 #[derive(Debug, Args)]
-pub struct Haproxy {
+pub struct HaproxyArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// Address on which HAProxy listens
     #[arg(long, default_value = "*", value_name = "ADDRESS")]
     pub listen: String,
@@ -353,7 +353,7 @@ pub struct Haproxy {
     /// Port for reads, and the health check that selects its servers, such as
     /// '5002=/replica?lag=10MB&tag_site=east'; can be given several times
     #[arg(long, default_value = "5001=/replica", value_name = "PORT=CHECK")]
-    pub read: Vec<Group>,
+    pub read: Vec<HaproxyListener>,
     /// Authority of the members' certificates, as a file on HAProxy's host [default: ctl.cacert]
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
@@ -364,9 +364,9 @@ pub struct Haproxy {
 
 /// `query`.
 #[derive(Debug, Args)]
-pub struct Query {
+pub struct QueryArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// The SQL to run
     #[arg(short = 'c', long, allow_hyphen_values = true)]
     #[arg(conflicts_with = "file", required_unless_present = "file")]
@@ -376,7 +376,7 @@ pub struct Query {
     pub file: Option<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value = "tsv")]
-    pub format: Format,
+    pub format: OutputFormat,
     /// Separator of the columns in tsv
     #[arg(long, default_value = "\t", allow_hyphen_values = true)]
     pub delimiter: String,
@@ -390,16 +390,16 @@ pub struct Query {
     #[arg(short, long)]
     pub dbname: Option<String>,
     #[command(flatten)]
-    pub whom: Whom,
+    pub member_choice: MemberChoice,
     #[command(flatten)]
-    pub watch: Watch,
+    pub watch: WatchArgs,
 }
 
 /// `edit-config`.
 #[derive(Debug, Args)]
-pub struct EditConfig {
+pub struct EditConfigArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// Do not show the changes
     #[arg(short, long)]
     pub quiet: bool,
@@ -416,14 +416,14 @@ pub struct EditConfig {
     #[arg(long, value_name = "FILE")]
     pub replace: Option<String>,
     #[command(flatten)]
-    pub force: Force,
+    pub force: ForceArg,
 }
 
 /// `switchover`.
 #[derive(Debug, Args)]
-pub struct Switchover {
+pub struct SwitchoverArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// The current leader
     #[arg(long, visible_alias = "primary", value_name = "MEMBER")]
     pub leader: Option<String>,
@@ -434,17 +434,17 @@ pub struct Switchover {
     #[arg(long, value_name = "TIME")]
     pub scheduled: Option<String>,
     #[command(flatten)]
-    pub force: Force,
+    pub force: ForceArg,
 }
 
 /// `restart`.
 #[derive(Debug, Args)]
-pub struct Restart {
+pub struct RestartArgs {
     #[command(flatten)]
-    pub members: Members,
+    pub members: MembersArgs,
     /// Only members with this role
     #[arg(short, long, value_enum, default_value = "any")]
-    pub role: Role,
+    pub role: RoleArg,
     /// Only one of them, chosen at random
     #[arg(long)]
     pub any: bool,
@@ -462,14 +462,14 @@ pub struct Restart {
     #[arg(long, value_name = "SECONDS")]
     pub timeout: Option<String>,
     #[command(flatten)]
-    pub force: Force,
+    pub force: ForceArg,
 }
 
 /// `pause` and `resume`.
 #[derive(Debug, Args)]
-pub struct Pause {
+pub struct PauseArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     /// Wait until every member has noticed
     #[arg(long)]
     pub wait: bool,

@@ -10,18 +10,18 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{Right, User, VerifyClient};
+use config::{RestUser, UserRight, VerifyClient};
 use dcs::{ClusterView, Moment};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method};
 
 use crate::MEMBER_SECRET;
-use crate::guesses::Guesses;
-use crate::identity::{self, Identity, same};
+use crate::failed_logins::FailedLogins;
+use crate::identity::{self, CallerIdentity, same};
 use crate::password_queue::PasswordQueue;
-use crate::response::Answer;
+use crate::response::HttpResponse;
 use crate::routes::Endpoint;
-use crate::server::Settings;
+use crate::server::ServerSettings;
 use crate::state::{ApiState, Caller};
 
 /// Timeout for resolving host names.
@@ -29,7 +29,7 @@ const RESOLVE: Duration = Duration::from_secs(2);
 
 /// Why a call was refused, with Patroni's status codes and texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessDenied {
     /// 403: the client's address is not in the allowlist.
     #[error("Access is denied")]
     Address,
@@ -67,12 +67,12 @@ pub enum Denied {
 
 /// A range of addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Network {
+struct IpNetwork {
     address: IpAddr,
     bits: u32,
 }
 
-impl Network {
+impl IpNetwork {
     fn read(text: &str) -> Option<Self> {
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => {
@@ -114,7 +114,7 @@ fn dotted(mask: &str) -> Option<u32> {
 
 /// The credentials of a call.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct CallCredentials<'a> {
     /// The `Authorization` header.
     pub(crate) authorization: Option<&'a [u8]>,
     /// The header [`MEMBER_SECRET`].
@@ -122,9 +122,9 @@ pub(crate) struct Shown<'a> {
 }
 
 /// A client that may make the call.
-pub(crate) struct Passed {
+pub(crate) struct AllowedCaller {
     /// The client's identity.
-    pub(crate) identity: Identity,
+    pub(crate) identity: CallerIdentity,
     /// How the client authenticated, for the log.
     pub(crate) how: &'static str,
 }
@@ -132,29 +132,30 @@ pub(crate) struct Passed {
 /// The settings that a call changes, for the log. The handler of the call writes them before it
 /// changes anything.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Changed(pub(crate) Arc<OnceLock<String>>);
+pub(crate) struct ChangedSettings(pub(crate) Arc<OnceLock<String>>);
 
 /// The access rules.
 #[derive(Debug, Clone)]
-pub(crate) struct Access {
-    allowed: Vec<Network>,
+pub(crate) struct AccessRules {
+    allowed: Vec<IpNetwork>,
     include_members: bool,
     needs_certificate: bool,
     /// The expected text after `Basic ` in the `Authorization` header.
     password: Option<String>,
     /// If neither a password nor a certificate is configured, everyone may make protected calls.
     without_login: bool,
-    users: Arc<[User]>,
+    users: Arc<[RestUser]>,
     passwords: PasswordQueue,
 }
 
-impl Access {
+impl AccessRules {
     /// Creates the rules. Host names are resolved now and at every reload.
-    pub(crate) fn new(settings: &Settings) -> Self {
-        let Settings { allowlist, authentication, users, without_login, .. } = settings;
+    pub(crate) fn new(settings: &ServerSettings) -> Self {
+        let ServerSettings { allowlist, authentication, users, without_login, .. } = settings;
         let tls = settings.tls.as_ref();
-        let mut allowed: Vec<Network> = allowlist.iter().filter_map(|entry| Network::read(entry)).collect();
-        let names = allowlist.iter().filter(|entry| Network::read(entry).is_none());
+        let mut allowed: Vec<IpNetwork> =
+            allowlist.iter().filter_map(|entry| IpNetwork::read(entry)).collect();
+        let names = allowlist.iter().filter(|entry| IpNetwork::read(entry).is_none());
         let asked: Vec<_> = names.map(|name| (name, resolving(name.clone()))).collect();
         let end = Moment::now() + RESOLVE;
         for (entry, answer) in asked {
@@ -169,7 +170,7 @@ impl Access {
         }
         // If no host name can be resolved, refuse all calls instead of allowing all.
         if allowed.is_empty() && !allowlist.is_empty() {
-            allowed.push(Network::host(IpAddr::from([255, 255, 255, 255])));
+            allowed.push(IpNetwork::host(IpAddr::from([255, 255, 255, 255])));
         }
         let password = authentication
             .as_ref()
@@ -192,19 +193,19 @@ impl Access {
         &self,
         endpoint: Endpoint,
         caller: Caller,
-        shown: Shown<'_>,
+        shown: CallCredentials<'_>,
         view: Option<&ClusterView>,
-    ) -> Result<Passed, Denied> {
+    ) -> Result<AllowedCaller, AccessDenied> {
         let address = caller.address.to_canonical();
         let restricted = !self.allowed.is_empty() || (self.include_members && !endpoint.is_among_members());
         let listed = self.allowed.iter().any(|network| network.contains(address));
         if restricted && !listed && !(self.include_members && is_member(address, view).await) {
-            return Err(Denied::Address);
+            return Err(AccessDenied::Address);
         }
         if self.needs_certificate && caller.certificate.is_none() {
-            return Err(Denied::Certificate);
+            return Err(AccessDenied::Certificate);
         }
-        let shared = |how| Ok(Passed { identity: Identity::nobody(), how });
+        let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::nobody(), how });
         let given = shown.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
         if self.password.as_ref().zip(given).is_some_and(|(known, given)| same(known.as_bytes(), given)) {
             return shared("with the login of restapi.authentication");
@@ -213,18 +214,21 @@ impl Access {
         // are valid.
         let login = shown.authorization.and_then(identity::basic);
         let named = login.as_ref().and_then(|(name, _)| self.users.iter().find(|user| user.name == *name));
-        let shows = |user: &&User| caller.certificate.is_some() && user.certificate == caller.certificate;
+        let shows = |user: &&RestUser| caller.certificate.is_some() && user.certificate == caller.certificate;
         let user = match (&login, named) {
             (Some((_, password)), Some(user)) => {
                 if !self.passwords.fits(password, user.password.as_ref(), address).await? {
-                    return Err(Denied::WrongPassword);
+                    return Err(AccessDenied::WrongPassword);
                 }
                 Some(user)
             }
             _ => self.users.iter().find(shows),
         };
         if let Some(user) = user {
-            return Ok(Passed { identity: Identity::of(user), how: "as a user of matriarch.users" });
+            return Ok(AllowedCaller {
+                identity: CallerIdentity::of(user),
+                how: "as a user of matriarch.users",
+            });
         }
         if shows_secret(shown, view) {
             return shared("with the secret of the members");
@@ -238,36 +242,36 @@ impl Access {
             // Answer an unknown name like a wrong password, and after the same time. Otherwise the
             // answer would reveal valid names.
             self.passwords.fits(password, None, address).await?;
-            return Err(Denied::WrongPassword);
+            return Err(AccessDenied::WrongPassword);
         }
         match (&self.password, given) {
-            (Some(_), None) => Err(Denied::NoPassword),
-            (Some(_), Some(_)) => Err(Denied::WrongPassword),
+            (Some(_), None) => Err(AccessDenied::NoPassword),
+            (Some(_), Some(_)) => Err(AccessDenied::WrongPassword),
             // Without users, each certificate of the authority counts as a login. Members that run
             // Patroni have nothing else.
             (None, _) if self.needs_certificate && (self.users.is_empty() || runs_patroni) => {
                 shared("with a client certificate")
             }
-            (None, _) if self.needs_certificate => Err(Denied::UnknownCertificate),
+            (None, _) if self.needs_certificate => Err(AccessDenied::UnknownCertificate),
             (None, _) if is_open => shared("without a login"),
-            (None, _) => Err(Denied::NoLogin),
+            (None, _) => Err(AccessDenied::NoLogin),
         }
     }
 
     /// True if a configured user may approve requests.
     pub(crate) fn has_approvers(&self) -> bool {
-        self.users.iter().any(|user| user.right == Right::Approve)
+        self.users.iter().any(|user| user.right == UserRight::Approve)
     }
 }
 
 /// Resolves a host name in another thread. The main loop waits for the answer at a reload, and a DNS
 /// server that does not answer must not stop it.
-fn resolving(name: String) -> std::sync::mpsc::Receiver<std::io::Result<Vec<Network>>> {
+fn resolving(name: String) -> std::sync::mpsc::Receiver<std::io::Result<Vec<IpNetwork>>> {
     let (answer, answered) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let found = (name.as_str(), 0).to_socket_addrs();
         // After the timeout, there is no receiver.
-        let _ = answer.send(found.map(|all| all.map(|address| Network::host(address.ip())).collect()));
+        let _ = answer.send(found.map(|all| all.map(|address| IpNetwork::host(address.ip())).collect()));
     });
     answered
 }
@@ -282,11 +286,11 @@ pub(crate) async fn guard(
     Extension(caller): Extension<Caller>,
     mut request: Request,
     next: Next,
-) -> Result<Answer, Denied> {
+) -> Result<HttpResponse, AccessDenied> {
     let what = format!("{} {}", request.method(), request.uri().path());
     let (address, looks) = (caller.address.to_canonical(), is_look(request.method()));
     let passed = admit(&node, endpoint, caller, request.headers(), looks).await;
-    let Passed { identity, how } = passed.inspect_err(|why| {
+    let AllowedCaller { identity, how } = passed.inspect_err(|why| {
         let mut refusals = node.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(line) = refusals.news(&format!("a REST call was refused: {why}"), Moment::now()) {
             tracing::warn!("{line}. It was {what} from {address}");
@@ -298,7 +302,7 @@ pub(crate) async fn guard(
         return Ok(next.run(request).await);
     }
     let who = name.map(|name| format!("{name}, ")).unwrap_or_default();
-    let changed = Changed::default();
+    let changed = ChangedSettings::default();
     request.extensions_mut().insert(changed.clone());
     let mut call = LoggedCall { what, who: format!("{who}{address} {how}"), changed, answered: None };
     let answer = next.run(request).await;
@@ -312,38 +316,42 @@ async fn admit(
     caller: Caller,
     headers: &HeaderMap,
     looks: bool,
-) -> Result<Passed, Denied> {
+) -> Result<AllowedCaller, AccessDenied> {
     let (policy, view) = (node.policy.load_full(), node.view());
     if !looks && is_of_another_site(headers) {
-        return Err(Denied::OtherSite);
+        return Err(AccessDenied::OtherSite);
     }
     let header = |name: &str| headers.get(name).map(http::HeaderValue::as_bytes);
-    let shown = Shown { authorization: header(AUTHORIZATION.as_str()), secret: header(MEMBER_SECRET) };
+    let shown =
+        CallCredentials { authorization: header(AUTHORIZATION.as_str()), secret: header(MEMBER_SECRET) };
     // Count only passwords. The secret is too long to be guessed, and members must always get through.
-    let guesses = Some(&node.guesses)
+    let failed_logins = Some(&node.failed_logins)
         .filter(|_| shown.authorization.is_some() && !shows_secret(shown, view.as_deref()));
-    let known = |guesses: &std::sync::Mutex<Guesses>| {
-        guesses.lock().unwrap_or_else(PoisonError::into_inner).are_too_many(caller.address, Moment::now())
+    let known = |failed_logins: &std::sync::Mutex<FailedLogins>| {
+        failed_logins
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .are_too_many(caller.address, Moment::now())
     };
     // A member that runs Patroni has only the password, and needs this answer to stay the leader.
-    if guesses.is_some_and(known)
+    if failed_logins.is_some_and(known)
         && !(endpoint.is_among_members() && is_member(caller.address.to_canonical(), view.as_deref()).await)
     {
-        return Err(Denied::Guessing);
+        return Err(AccessDenied::Guessing);
     }
     let passed = policy.access.check(endpoint, caller, shown, view.as_deref()).await;
-    if let (Some(guesses), Err(Denied::WrongPassword)) = (guesses, &passed) {
-        guesses.lock().unwrap_or_else(PoisonError::into_inner).add(caller.address, Moment::now());
+    if let (Some(failed_logins), Err(AccessDenied::WrongPassword)) = (failed_logins, &passed) {
+        failed_logins.lock().unwrap_or_else(PoisonError::into_inner).add(caller.address, Moment::now());
     }
     let passed = passed?;
-    if !looks && passed.identity.right < Right::Operate {
-        return Err(Denied::MayOnlyLook);
+    if !looks && passed.identity.right < UserRight::Operate {
+        return Err(AccessDenied::MayOnlyLook);
     }
     Ok(passed)
 }
 
 /// True if the call has the secret of the members.
-fn shows_secret(shown: Shown<'_>, view: Option<&ClusterView>) -> bool {
+fn shows_secret(shown: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
     let secret = view.and_then(|view| view.secret.as_ref());
     secret.zip(shown.secret).is_some_and(|(known, given)| same(known.reveal().as_bytes(), given))
 }
@@ -357,7 +365,7 @@ fn is_look(method: &Method) -> bool {
 struct LoggedCall {
     what: String,
     who: String,
-    changed: Changed,
+    changed: ChangedSettings,
     /// The status code, if there was an answer.
     answered: Option<u16>,
 }
@@ -413,7 +421,7 @@ mod tests {
 
     #[test]
     fn networks_contain_their_addresses() {
-        let network = |text: &str| Network::read(text).unwrap();
+        let network = |text: &str| IpNetwork::read(text).unwrap();
         assert!(network("10.0.0.0/8").contains("10.9.8.7".parse().unwrap()));
         assert!(!network("10.0.0.0/8").contains("11.0.0.1".parse().unwrap()));
         assert!(network("10.1.2.3/0").contains("192.168.0.1".parse().unwrap()));
@@ -425,9 +433,9 @@ mod tests {
         {
             assert_eq!(network(&format!("10.0.0.0/{text}")).bits, bits, "{text}");
         }
-        assert_eq!(Network::read("10.0.0.0/255.0.255.0"), None);
-        assert_eq!(Network::read("fd00::/255.0.0.0"), None);
-        assert_eq!(Network::read("10.0.0.0/33"), None);
-        assert_eq!(Network::read("a host"), None);
+        assert_eq!(IpNetwork::read("10.0.0.0/255.0.255.0"), None);
+        assert_eq!(IpNetwork::read("fd00::/255.0.0.0"), None);
+        assert_eq!(IpNetwork::read("10.0.0.0/33"), None);
+        assert_eq!(IpNetwork::read("a host"), None);
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// An entry of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
+pub struct AuditEvent {
     /// The time in UTC, by the node's clock.
     pub at: String,
     /// The name of the node.
@@ -26,7 +26,7 @@ pub struct Act {
     pub outcome: String,
 }
 
-impl Act {
+impl AuditEvent {
     /// True if both entries are equal except for the time. Repeated refusals are logged only once.
     #[must_use]
     pub fn repeats(&self, other: &Self) -> bool {
@@ -40,23 +40,23 @@ impl Act {
 /// A line without its own hash, which is written in front of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct AuditLine {
     n: u64,
     before: String,
-    act: Act,
+    act: AuditEvent,
 }
 
 /// Number and hash of the last line. The store keeps a copy, so that missing lines at the end are
 /// detected.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Head {
+pub struct AuditHead {
     /// The number of the line; 0 if there is none.
     pub number: u64,
     /// The hash as hexadecimal digits; empty if there is none.
     pub hash: String,
 }
 
-impl Head {
+impl AuditHead {
     /// Reads the format `number hash`.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
@@ -66,7 +66,7 @@ impl Head {
     }
 }
 
-impl fmt::Display for Head {
+impl fmt::Display for AuditHead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.number, self.hash)
     }
@@ -74,7 +74,7 @@ impl fmt::Display for Head {
 
 /// A problem of a line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Flaw {
+pub enum AuditFlaw {
     /// The line has an invalid format, or is incomplete.
     #[error("it cannot be read: it was cut, or overwritten")]
     Unreadable,
@@ -98,73 +98,73 @@ pub enum Flaw {
 /// A problem and its line number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {flaw}")]
-pub struct Break {
+pub struct AuditBreak {
     /// The line number, starting with 1.
     pub line: usize,
     /// The problem.
-    pub flaw: Flaw,
+    pub flaw: AuditFlaw,
 }
 
 /// The result of checking an audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Verdict {
+pub struct AuditVerdict {
     /// All valid lines in order. Lines with a wrong hash are left out.
-    pub acts: Vec<Act>,
+    pub acts: Vec<AuditEvent>,
     /// The last valid line.
-    pub head: Head,
+    pub head: AuditHead,
     /// The problems, by line.
-    pub breaks: Vec<Break>,
+    pub breaks: Vec<AuditBreak>,
 }
 
 /// Creates the line after `head`, including its line end.
 #[must_use]
-pub fn line(head: &Head, act: &Act) -> (String, Head) {
-    let entry = Entry { n: head.number + 1, before: head.hash.clone(), act: act.clone() };
+pub fn line(head: &AuditHead, act: &AuditEvent) -> (String, AuditHead) {
+    let entry = AuditLine { n: head.number + 1, before: head.hash.clone(), act: act.clone() };
     // This cannot fail: all fields have simple types.
     let json = serde_json::to_string(&entry).unwrap_or_default();
     let hash = digest(&json);
-    (format!("{hash} {json}\n"), Head { number: entry.n, hash })
+    (format!("{hash} {json}\n"), AuditHead { number: entry.n, hash })
 }
 
 /// Checks a whole audit log. `remembered` is the last line according to the store, if it is known.
 #[must_use]
-pub fn verify(text: &str, remembered: Option<&Head>) -> Verdict {
-    let mut verdict = Verdict::default();
+pub fn verify(text: &str, remembered: Option<&AuditHead>) -> AuditVerdict {
+    let mut verdict = AuditVerdict::default();
     let mut found = None;
     for (index, raw) in text.split_inclusive('\n').enumerate() {
-        let mut blame = |flaw| verdict.breaks.push(Break { line: index + 1, flaw });
+        let mut blame = |flaw| verdict.breaks.push(AuditBreak { line: index + 1, flaw });
         let Some(whole) = raw.strip_suffix('\n') else {
-            blame(Flaw::Torn);
+            blame(AuditFlaw::Torn);
             break;
         };
         let Some((hash, json)) = whole.split_once(' ') else {
-            blame(Flaw::Unreadable);
+            blame(AuditFlaw::Unreadable);
             continue;
         };
-        let Ok(entry) = serde_json::from_str::<Entry>(json) else {
-            blame(Flaw::Unreadable);
+        let Ok(entry) = serde_json::from_str::<AuditLine>(json) else {
+            blame(AuditFlaw::Unreadable);
             continue;
         };
         if digest(json) != hash {
-            blame(Flaw::Altered);
+            blame(AuditFlaw::Altered);
             continue;
         }
         if entry.before != verdict.head.hash || entry.n != verdict.head.number + 1 {
-            blame(Flaw::Unchained);
+            blame(AuditFlaw::Unchained);
         }
         if remembered.is_some_and(|head| head.number == entry.n) {
             found = Some((index + 1, hash.to_owned()));
         }
-        verdict.head = Head { number: entry.n, hash: hash.to_owned() };
+        verdict.head = AuditHead { number: entry.n, hash: hash.to_owned() };
         verdict.acts.push(entry.act);
     }
     if let Some(remembered) = remembered.filter(|head| head.number > 0) {
         match found {
             Some((_, hash)) if hash == remembered.hash => {}
-            Some((line, _)) => verdict.breaks.push(Break { line, flaw: Flaw::Other }),
+            Some((line, _)) => verdict.breaks.push(AuditBreak { line, flaw: AuditFlaw::Other }),
             None => {
                 let line = text.lines().count() + 1;
-                verdict.breaks.push(Break { line, flaw: Flaw::Short(remembered.number) });
+                verdict.breaks.push(AuditBreak { line, flaw: AuditFlaw::Short(remembered.number) });
             }
         }
     }
@@ -173,8 +173,8 @@ pub fn verify(text: &str, remembered: Option<&Head>) -> Verdict {
 
 /// True if the audit log contains the line `head`.
 #[must_use]
-pub fn contains(text: &str, head: &Head) -> bool {
-    let missing = |found: &Break| matches!(found.flaw, Flaw::Short(_) | Flaw::Other);
+pub fn contains(text: &str, head: &AuditHead) -> bool {
+    let missing = |found: &AuditBreak| matches!(found.flaw, AuditFlaw::Short(_) | AuditFlaw::Other);
     !verify(text, Some(head)).breaks.iter().any(missing)
 }
 
@@ -187,8 +187,8 @@ fn digest(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn act(number: usize) -> Act {
-        Act {
+    fn act(number: usize) -> AuditEvent {
+        AuditEvent {
             at: format!("2026-11-20T10:00:{number:02}Z"),
             node: "n1".into(),
             act: "retire".into(),
@@ -200,8 +200,8 @@ mod tests {
         }
     }
 
-    fn journal(count: usize) -> (Vec<String>, Head) {
-        let mut head = Head::default();
+    fn journal(count: usize) -> (Vec<String>, AuditHead) {
+        let mut head = AuditHead::default();
         let lines = (0..count).map(|number| {
             let (text, next) = line(&head, &act(number));
             head = next;
@@ -210,17 +210,17 @@ mod tests {
         (lines.collect(), head)
     }
 
-    fn flaws(text: &str, remembered: Option<&Head>) -> Vec<(usize, Flaw)> {
+    fn flaws(text: &str, remembered: Option<&AuditHead>) -> Vec<(usize, AuditFlaw)> {
         verify(text, remembered).breaks.into_iter().map(|found| (found.line, found.flaw)).collect()
     }
 
     #[test]
-    fn a_whole_journal_is_whole() {
+    fn an_intact_audit_log_passes() {
         let (lines, head) = journal(5);
         let verdict = verify(&lines.concat(), Some(&head));
         assert_eq!((verdict.breaks, verdict.head, verdict.acts.len()), (vec![], head.clone(), 5));
-        assert_eq!(Head::read(&head.to_string()), Some(head));
-        assert_eq!(verify("", None), Verdict::default());
+        assert_eq!(AuditHead::read(&head.to_string()), Some(head));
+        assert_eq!(verify("", None), AuditVerdict::default());
     }
 
     /// Each changed bit is detected, in its own line or at the end.
@@ -250,26 +250,26 @@ mod tests {
             let between = end == 0 || whole[..end].ends_with('\n');
             assert_eq!(flaws(&whole[..end], None).is_empty(), between, "cut at {end}");
         }
-        assert_eq!(flaws(&lines[..2].concat(), Some(&head)), [(3, Flaw::Short(3))]);
+        assert_eq!(flaws(&lines[..2].concat(), Some(&head)), [(3, AuditFlaw::Short(3))]);
     }
 
     #[test]
-    fn what_is_exchanged_removed_inserted_or_written_anew_is_found() {
+    fn swapped_removed_inserted_and_rewritten_lines_are_found() {
         let (lines, head) = journal(4);
         let told = |order: &[usize]| {
             let text: String = order.iter().map(|line| lines[*line].as_str()).collect();
             flaws(&text, Some(&head))
         };
-        let unchained = |line| (line, Flaw::Unchained);
+        let unchained = |line| (line, AuditFlaw::Unchained);
         assert_eq!(told(&[0, 2, 1, 3]), [unchained(2), unchained(3), unchained(4)]);
         assert_eq!(told(&[0, 2, 3]), [unchained(2)]);
         assert_eq!(told(&[1, 2, 3]), [unchained(1)]);
         assert_eq!(told(&[0, 1, 1, 2, 3]), [unchained(3)]);
-        let (forged, _) = line(&Head { number: 1, hash: head.hash.clone() }, &act(9));
+        let (forged, _) = line(&AuditHead { number: 1, hash: head.hash.clone() }, &act(9));
         let text = format!("{}{forged}{}", lines[0], lines[1..].concat());
         assert_eq!(flaws(&text, Some(&head)), [unchained(2), unchained(3)]);
         // The lines are valid, but they are not the ones that were written.
-        let mut other = Head::default();
+        let mut other = AuditHead::default();
         let anew: String = (0..4)
             .map(|number| {
                 let (text, next) = line(&other, &act(number + 10));
@@ -278,14 +278,14 @@ mod tests {
             })
             .collect();
         assert_eq!(flaws(&anew, None), []);
-        assert_eq!(flaws(&anew, Some(&head)), [(4, Flaw::Other)]);
+        assert_eq!(flaws(&anew, Some(&head)), [(4, AuditFlaw::Other)]);
     }
 
     #[test]
     fn the_chain_goes_on_behind_a_line_that_is_broken() {
         let (mut lines, _) = journal(3);
         lines[1] = "rubbish\n".into();
-        assert_eq!(flaws(&lines.concat(), None), [(2, Flaw::Unreadable), (3, Flaw::Unchained)]);
+        assert_eq!(flaws(&lines.concat(), None), [(2, AuditFlaw::Unreadable), (3, AuditFlaw::Unchained)]);
         let (next, _) = line(&verify(&lines.concat(), None).head, &act(7));
         assert_eq!(flaws(&(lines.concat() + &next), None).len(), 2, "no further flaw");
     }

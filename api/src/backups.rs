@@ -4,26 +4,26 @@ use serde::{Deserialize, Serialize};
 
 /// The catalogue, and what runs now. All times are in seconds since 1970.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Backups {
+pub struct BackupCatalog {
     /// The complete backups, oldest first.
-    pub backups: Vec<Entry>,
+    pub backups: Vec<BackupEntry>,
     /// What runs now.
-    pub running: Option<Running>,
+    pub running: Option<RunningBackupWork>,
     /// When the repository was last read.
     pub read_at: Option<u64>,
     /// When the last WAL segment was archived. One can restore up to this time.
     pub archived_at: Option<u64>,
     /// The last verification of the repository.
-    pub verified: Option<Verified>,
+    pub verified: Option<BackupVerification>,
     /// A copy of an earlier state beside the data directory, for people to read.
-    pub copy: Option<Copy>,
+    pub copy: Option<RestoredCopy>,
     /// The last error; empty if the last action succeeded.
     pub error: String,
 }
 
 /// One backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct BackupEntry {
     /// Its name in the repository.
     pub label: String,
     /// `full`, `diff` or `incr`.
@@ -42,7 +42,7 @@ pub struct Entry {
 
 /// What runs now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningBackupWork {
     /// `full`, `incr`, `verify` or `check`.
     pub what: String,
     /// Since when.
@@ -53,7 +53,7 @@ pub struct Running {
 
 /// A copy of the cluster as it was at an earlier time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Copy {
+pub struct RestoredCopy {
     /// The time or LSN that was asked for.
     pub target: String,
     /// When the work began.
@@ -73,7 +73,7 @@ pub struct Copy {
 
 /// A verification of all files in the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct BackupVerification {
     /// When it ended.
     pub at: u64,
     /// The damaged files and missing segments; empty if all is well.

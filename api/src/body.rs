@@ -7,7 +7,7 @@ use axum::extract::{FromRequest, Request};
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use serde_json::{Map, Value};
 
-use crate::command::Reply;
+use crate::command::CommandReply;
 
 /// Maximum size of a body, in bytes.
 const LIMIT: usize = 1024 * 1024;
@@ -15,31 +15,31 @@ const LIMIT: usize = 1024 * 1024;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// A JSON object that is not empty.
-pub(crate) struct Needed(pub(crate) Map<String, Value>);
+pub(crate) struct RequiredBody(pub(crate) Map<String, Value>);
 
 /// A JSON object; empty if the request has no body.
-pub(crate) struct Optional(pub(crate) Map<String, Value>);
+pub(crate) struct OptionalBody(pub(crate) Map<String, Value>);
 
-impl<S: Sync> FromRequest<S> for Needed {
-    type Rejection = Reply;
+impl<S: Sync> FromRequest<S> for RequiredBody {
+    type Rejection = CommandReply;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Reply> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, CommandReply> {
         object(request, false).await.map(Self)
     }
 }
 
-impl<S: Sync> FromRequest<S> for Optional {
-    type Rejection = Reply;
+impl<S: Sync> FromRequest<S> for OptionalBody {
+    type Rejection = CommandReply;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Reply> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, CommandReply> {
         object(request, true).await.map(Self)
     }
 }
 
 /// Reads a JSON object with Patroni's status codes: 411 if the length is missing, 400 if the body
 /// is invalid or empty. Unlike Patroni, the answer explains what to send.
-async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, Reply> {
-    let refuse = |code: u16| Err(Reply::text(code, ""));
+async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, CommandReply> {
+    let refuse = |code: u16| Err(CommandReply::text(code, ""));
     let length = match request.headers().get(CONTENT_LENGTH) {
         // A body in chunks has no length, but it must not count as empty.
         None if optional && !request.headers().contains_key(TRANSFER_ENCODING) => return Ok(Map::new()),
@@ -61,9 +61,9 @@ async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, 
     };
     match serde_json::from_slice(&bytes) {
         Ok(Value::Object(object)) if optional || !object.is_empty() => Ok(object),
-        Ok(Value::Object(_)) => Err(Reply::text(400, format!("the body is empty: {wanted}"))),
-        Ok(_) => Err(Reply::text(400, format!("the body is no JSON object: {wanted}"))),
-        Err(error) => Err(Reply::text(400, format!("the body is no JSON ({error}): {wanted}"))),
+        Ok(Value::Object(_)) => Err(CommandReply::text(400, format!("the body is empty: {wanted}"))),
+        Ok(_) => Err(CommandReply::text(400, format!("the body is no JSON object: {wanted}"))),
+        Err(error) => Err(CommandReply::text(400, format!("the body is no JSON ({error}): {wanted}"))),
     }
 }
 

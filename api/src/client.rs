@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{Ctl, Secret};
+use config::{CtlSection, Secret};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -45,11 +45,11 @@ impl ClientSettings {
     /// Settings for calls between members. The certificate chain is checked if `ctl` has a CA or
     /// client certificate. The host name is not checked (as in Patroni).
     #[must_use]
-    pub fn for_peers(ctl: &Ctl) -> Self {
+    pub fn for_peers(ctl: &CtlSection) -> Self {
         Self::with(ctl, ClientFiles::from(ctl).verify)
     }
 
-    fn with(ctl: &Ctl, verify: VerifyServer) -> Self {
+    fn with(ctl: &CtlSection, verify: VerifyServer) -> Self {
         let login = ctl.authentication.clone();
         Self {
             authentication: login.map(|login| (login.username, login.password)),
@@ -60,7 +60,7 @@ impl ClientSettings {
 
 /// The answer to a call.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct RestResponse {
     /// The HTTP status code.
     pub code: u16,
     /// The headers.
@@ -69,7 +69,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl RestResponse {
     /// The body as text.
     #[must_use]
     pub fn text(&self) -> String {
@@ -85,7 +85,7 @@ impl Answer {
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum CallError {
     /// The URL is invalid.
     #[error("{0:?} is no URL such as http://10.0.0.1:8008/patroni")]
     Url(String),
@@ -117,30 +117,30 @@ pub enum AskError {
 
 /// An HTTP client. Clones share its connections and credentials.
 #[derive(Clone)]
-pub struct Client {
-    shared: Arc<Mutex<Arc<Shared>>>,
+pub struct RestClient {
+    shared: Arc<Mutex<Arc<ClientPool>>>,
     secret: Arc<Mutex<Option<HeaderValue>>>,
 }
 
-struct Shared {
+struct ClientPool {
     tls: Arc<ClientConfig>,
     authorization: Option<HeaderValue>,
-    idle: Mutex<BTreeMap<String, Vec<Line>>>,
+    idle: Mutex<BTreeMap<String, Vec<HttpConnection>>>,
 }
 
 /// An open connection. `drive` must be polled for its input and output.
-struct Line {
+struct HttpConnection {
     sender: SendRequest<Full<Bytes>>,
     drive: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-impl Client {
+impl RestClient {
     /// Creates a client and reads its TLS files.
     ///
     /// # Errors
     /// [`TlsError`] with the file that cannot be used.
     pub fn new(settings: &ClientSettings) -> Result<Self, TlsError> {
-        let shared = Arc::new(Mutex::new(Shared::new(settings)?));
+        let shared = Arc::new(Mutex::new(ClientPool::new(settings)?));
         Ok(Self { shared, secret: Arc::default() })
     }
 
@@ -158,7 +158,7 @@ impl Client {
     /// # Errors
     /// [`TlsError`] with the file that cannot be used. The old settings then stay valid.
     pub fn change(&self, settings: &ClientSettings) -> Result<(), TlsError> {
-        let shared = Shared::new(settings)?;
+        let shared = ClientPool::new(settings)?;
         *self.shared.lock().unwrap_or_else(PoisonError::into_inner) = shared;
         Ok(())
     }
@@ -167,24 +167,24 @@ impl Client {
     /// only a GET request is sent again, once.
     ///
     /// # Errors
-    /// [`AskError`] shows if the request may have been executed.
+    /// [`CallError`] shows if the request may have been executed.
     pub async fn ask(
         &self,
         method: &str,
         url: &str,
         body: Option<&Value>,
         deadline: Duration,
-    ) -> Result<Answer, AskError> {
+    ) -> Result<RestResponse, CallError> {
         let shared = Arc::clone(&self.shared.lock().unwrap_or_else(PoisonError::into_inner));
         let secret = self.secret.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match tokio::time::timeout(deadline, shared.call(method, url, body, secret.as_ref())).await {
             Ok(answer) => answer,
-            Err(_) => Err(AskError::Deadline { url: url.to_owned(), deadline }),
+            Err(_) => Err(CallError::Deadline { url: url.to_owned(), deadline }),
         }
     }
 }
 
-impl Shared {
+impl ClientPool {
     fn new(settings: &ClientSettings) -> Result<Arc<Self>, TlsError> {
         let authorization = settings.authentication.as_ref().and_then(|(user, password)| {
             let text = STANDARD.encode(format!("{user}:{}", password.reveal()));
@@ -202,8 +202,8 @@ impl Shared {
         url: &str,
         body: Option<&Value>,
         secret: Option<&HeaderValue>,
-    ) -> Result<Answer, AskError> {
-        let bad = || AskError::Url(url.to_owned());
+    ) -> Result<RestResponse, CallError> {
+        let bad = || CallError::Url(url.to_owned());
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| bad())?;
         let uri: Uri = url.parse().map_err(|_| bad())?;
         let secure = match uri.scheme_str() {
@@ -225,10 +225,10 @@ impl Shared {
         let line = self
             .dial(host, port, secure)
             .await
-            .map_err(|source| AskError::Connect { url: url.to_owned(), source })?;
+            .map_err(|source| CallError::Connect { url: url.to_owned(), source })?;
         self.exchange(&origin, line, request()?)
             .await
-            .map_err(|source| AskError::Exchange { url: url.to_owned(), source })
+            .map_err(|source| CallError::Exchange { url: url.to_owned(), source })
     }
 
     fn request(
@@ -260,7 +260,7 @@ impl Shared {
         request.body(Full::new(Bytes::from(body.unwrap_or_default())))
     }
 
-    async fn dial(&self, host: &str, port: u16, secure: bool) -> std::io::Result<Line> {
+    async fn dial(&self, host: &str, port: u16, secure: bool) -> std::io::Result<HttpConnection> {
         let stream = tokio::time::timeout(CONNECT, TcpStream::connect((host, port))).await??;
         stream.set_nodelay(true)?;
         if !secure {
@@ -274,9 +274,9 @@ impl Shared {
     async fn exchange(
         &self,
         origin: &str,
-        mut line: Line,
+        mut line: HttpConnection,
         request: Request<Full<Bytes>>,
-    ) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
+    ) -> Result<RestResponse, Box<dyn std::error::Error + Send + Sync>> {
         let (answer, alive) = {
             let mut work = std::pin::pin!(roundtrip(&mut line.sender, request));
             tokio::select! {
@@ -295,7 +295,7 @@ impl Shared {
         Ok(answer)
     }
 
-    fn kept(&self, origin: &str) -> Option<Line> {
+    fn kept(&self, origin: &str) -> Option<HttpConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.get_mut(origin)?.pop()
     }
@@ -304,14 +304,14 @@ impl Shared {
 async fn roundtrip(
     sender: &mut SendRequest<Full<Bytes>>,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<RestResponse, Box<dyn std::error::Error + Send + Sync>> {
     sender.ready().await?;
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = Limited::new(body, ANSWER_LIMIT).collect().await?.to_bytes();
-    Ok(Answer { code: head.status.as_u16(), headers: head.headers, body })
+    Ok(RestResponse { code: head.status.as_u16(), headers: head.headers, body })
 }
 
-async fn open<S>(stream: S) -> std::io::Result<Line>
+async fn open<S>(stream: S) -> std::io::Result<HttpConnection>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -320,5 +320,5 @@ where
         // Ignore the result, because the running request gets the error itself.
         let _ = connection.await;
     });
-    Ok(Line { sender, drive })
+    Ok(HttpConnection { sender, drive })
 }

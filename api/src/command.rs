@@ -6,12 +6,12 @@ use config::NodeName;
 use dcs::{Epoch, Lsn};
 use serde_json::Value;
 
-use crate::identity::Identity;
+use crate::identity::CallerIdentity;
 
 /// A request to change something. Its arguments are already checked (as in Patroni). The node then
 /// decides if it is possible.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Command {
+pub enum RestCommand {
     /// `POST /switchover`, or `POST /failover` (without `leader`).
     Handover(HandoverRequest),
     /// `DELETE /switchover`.
@@ -60,18 +60,18 @@ pub enum Command {
     /// Returns the audit log (`GET /audit`).
     Audit,
     /// A command about actions that need an approval (`/approvals`).
-    Consult(Consultation),
+    Consult(ApprovalCommand),
 }
 
 /// Commands about actions that need an approval.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Consultation {
+pub enum ApprovalCommand {
     /// Lists the requests and their state.
     List,
     /// Requests an action.
     Ask {
         /// The user who requests it.
-        by: Identity,
+        by: CallerIdentity,
         /// The name of the action.
         act: String,
         /// The object of the action, if it needs one.
@@ -82,7 +82,7 @@ pub enum Consultation {
     /// Approves a request.
     Agree {
         /// The user who approves it.
-        by: Identity,
+        by: CallerIdentity,
         /// The number of the request.
         ticket: u128,
         /// What the user saw: action, place and object.
@@ -121,11 +121,11 @@ pub struct RestartRequest {
 
 /// The reply of a node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Reply {
+pub struct CommandReply {
     /// HTTP status code.
     pub code: u16,
     /// The body.
-    pub body: Body,
+    pub body: ReplyBody,
     /// The `lsn` header of the answer to a failsafe request.
     pub lsn: Option<Lsn>,
     /// The value of the header [`crate::PROMISE`].
@@ -134,32 +134,32 @@ pub struct Reply {
 
 /// The body of a reply.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Body {
+pub enum ReplyBody {
     /// Plain text, as in Patroni.
     Text(String),
     /// JSON.
     Json(Value),
 }
 
-impl Reply {
+impl CommandReply {
     /// A plain-text reply.
     #[must_use]
     pub fn text(code: u16, text: impl Into<String>) -> Self {
-        Self { code, body: Body::Text(text.into()), lsn: None, promise: None }
+        Self { code, body: ReplyBody::Text(text.into()), lsn: None, promise: None }
     }
 
     /// A JSON reply.
     #[must_use]
     pub fn json(code: u16, value: Value) -> Self {
-        Self { code, body: Body::Json(value), lsn: None, promise: None }
+        Self { code, body: ReplyBody::Json(value), lsn: None, promise: None }
     }
 }
 
 /// A command for the node, with the channel for its reply.
 #[derive(Debug)]
-pub struct Asked {
+pub struct PendingCommand {
     /// The command.
-    pub command: Command,
+    pub command: RestCommand,
     /// Receives the reply. If it is dropped, the client gets status 503.
-    pub answer: tokio::sync::oneshot::Sender<Reply>,
+    pub answer: tokio::sync::oneshot::Sender<CommandReply>,
 }

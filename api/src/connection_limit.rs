@@ -15,13 +15,13 @@ pub(crate) type Answered = Arc<AtomicBool>;
 
 /// All connections by number. The lowest is the oldest.
 #[derive(Default)]
-pub(crate) struct Crowd {
+pub(crate) struct OpenConnections {
     tasks: JoinSet<u64>,
     open: BTreeMap<u64, (AbortHandle, Answered)>,
     next: u64,
 }
 
-impl Crowd {
+impl OpenConnections {
     /// Adds a connection and serves it. Connections that never sent a whole request are closed
     /// first, so that a load balancer keeps the one on which it checks this node.
     pub(crate) fn admit(
@@ -71,25 +71,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_has_ended_is_forgotten_and_the_oldest_makes_way() {
-        let mut crowd = Crowd::default();
+    async fn closed_connections_are_forgotten_and_the_oldest_is_evicted() {
+        let mut open_connections = OpenConnections::default();
         for _ in 0..CONNECTIONS * 2 {
-            crowd.admit(ready(()), Answered::default());
-            assert!(crowd.ended().await);
+            open_connections.admit(ready(()), Answered::default());
+            assert!(open_connections.ended().await);
         }
-        assert!(crowd.open.is_empty() && !crowd.ended().await);
+        assert!(open_connections.open.is_empty() && !open_connections.ended().await);
 
-        crowd.admit(async { panic!("as a fault would") }, Answered::default());
-        assert!(crowd.ended().await && crowd.open.is_empty());
+        open_connections.admit(async { panic!("as a fault would") }, Answered::default());
+        assert!(open_connections.ended().await && open_connections.open.is_empty());
 
-        crowd.admit(pending(), Answered::new(true.into()));
+        open_connections.admit(pending(), Answered::new(true.into()));
         for _ in 0..CONNECTIONS {
-            crowd.admit(pending(), Answered::default());
+            open_connections.admit(pending(), Answered::default());
         }
-        let mut numbers = crowd.open.keys().copied();
+        let mut numbers = open_connections.open.keys().copied();
         let useful = CONNECTIONS as u64 * 2 + 2;
         assert_eq!((numbers.next(), numbers.next()), (Some(useful), Some(useful + 2)));
-        assert_eq!(crowd.open.len(), CONNECTIONS);
-        assert!(crowd.ended().await, "the oldest was closed");
+        assert_eq!(open_connections.open.len(), CONNECTIONS);
+        assert!(open_connections.ended().await, "the oldest was closed");
     }
 }

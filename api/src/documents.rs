@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use crate::cluster_settings;
 use crate::health;
-use crate::json_format::{Object, array, quoted, spaced};
-use crate::recording::Entry;
-use crate::status::{NodeStatus, Position, PostgresState, Role, Sender, Server};
+use crate::json_format::{JsonObject, array, quoted, spaced};
+use crate::recording::DecisionSummary;
+use crate::status::{NodeStatus, PostgresRole, PostgresState, ReplicationRow, ServerInfo, WalPosition};
 use crate::{MATRIARCH_VERSION, PATRONI_VERSION};
 
 /// `GET /patroni`, also the body of all health checks (as in Patroni).
 #[must_use]
 pub fn patroni(status: &NodeStatus, now: Moment) -> String {
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     let silent = status.server.is_none() && status.state == PostgresState::Running;
     out.text("state", if silent { "unknown" } else { status.state.text() });
     match &status.server {
@@ -39,7 +39,7 @@ pub fn patroni(status: &NodeStatus, now: Moment) -> String {
         out.flag("pending_restart", true);
         out.raw("pending_restart_reason", &pending(&status.pending_restart));
     }
-    let mut patroni = Object::new();
+    let mut patroni = JsonObject::new();
     patroni.text("version", PATRONI_VERSION).text("scope", &status.scope).text("name", status.name.as_str());
     patroni.text("matriarch", MATRIARCH_VERSION);
     patroni.number("known_timeline", status.known_timeline.0);
@@ -75,7 +75,7 @@ pub fn patroni(status: &NodeStatus, now: Moment) -> String {
     }
     out.flag_if("watchdog_failed", status.watchdog_failed);
     if let Some(kill) = status.guard.last {
-        let mut fenced = Object::new();
+        let mut fenced = JsonObject::new();
         fenced.number("at", kill.at).number("processes", kill.processes);
         fenced.number("gone_ms", kill.gone.as_millis());
         out.raw("fenced", &fenced.finish());
@@ -83,18 +83,18 @@ pub fn patroni(status: &NodeStatus, now: Moment) -> String {
     out.finish()
 }
 
-fn running(out: &mut Object, status: &NodeStatus, server: &Server) {
+fn running(out: &mut JsonObject, status: &NodeStatus, server: &ServerInfo) {
     if !server.started.is_empty() {
         out.text("postmaster_start_time", &server.started);
     }
     out.text("role", status.role.text());
     out.number("server_version", server.version);
-    let mut xlog = Object::new();
+    let mut xlog = JsonObject::new();
     match &server.position {
-        Position::Primary(lsn) => {
+        WalPosition::Primary(lsn) => {
             xlog.number("location", lsn.0);
         }
-        Position::Standby { received, replayed, replayed_at, paused, .. } => {
+        WalPosition::Standby { received, replayed, replayed_at, paused, .. } => {
             let received = received.or(*replayed).unwrap_or_default();
             xlog.number("received_location", received.0);
             xlog.number("replayed_location", replayed.unwrap_or_default().0);
@@ -106,7 +106,7 @@ fn running(out: &mut Object, status: &NodeStatus, server: &Server) {
         }
     }
     out.raw("xlog", &xlog.finish());
-    if status.role == Role::Replica {
+    if status.role == PostgresRole::Replica {
         out.flag_if("sync_standby", status.sync_standby);
         out.flag_if("quorum_standby", status.quorum_standby);
     }
@@ -122,8 +122,8 @@ fn running(out: &mut Object, status: &NodeStatus, server: &Server) {
     }
 }
 
-fn sender(sender: &Sender) -> String {
-    let mut out = Object::new();
+fn sender(sender: &ReplicationRow) -> String {
+    let mut out = JsonObject::new();
     out.text("usename", &sender.usename).text("application_name", &sender.application_name);
     match &sender.client_addr {
         Some(address) => out.text("client_addr", address),
@@ -135,9 +135,9 @@ fn sender(sender: &Sender) -> String {
 }
 
 fn pending(reasons: &std::collections::BTreeMap<String, (String, String)>) -> String {
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     for (name, (old, new)) in reasons {
-        let mut change = Object::new();
+        let mut change = JsonObject::new();
         change.text("old_value", old).text("new_value", new);
         out.raw(name, &change.finish());
     }
@@ -147,13 +147,13 @@ fn pending(reasons: &std::collections::BTreeMap<String, (String, String)>) -> St
 /// `GET /cluster` (as in Patroni).
 #[must_use]
 pub fn cluster(view: &ClusterView, scope: &str) -> String {
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     out.raw("members", &member_list(view));
     out.flag_if("pause", cluster_settings::paused(view));
     if let Some(failover) = &view.failover
         && let Some(at) = &failover.value.scheduled_at
     {
-        let mut switchover = Object::new();
+        let mut switchover = JsonObject::new();
         switchover.text("at", at);
         if let Some(leader) = &failover.value.leader {
             switchover.text("from", leader);
@@ -170,7 +170,7 @@ pub fn cluster(view: &ClusterView, scope: &str) -> String {
 /// `GET /members`: only the member list of `/cluster`.
 #[must_use]
 pub fn members(view: &ClusterView) -> String {
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     out.raw("members", &member_list(view));
     out.finish()
 }
@@ -186,7 +186,7 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> String {
         Some(state) if role != "leader" => state,
         _ => &member.state,
     };
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     out.text("name", name).text("role", role).text("state", state);
     match &member.api_url {
         Some(url) => out.text("api_url", url),
@@ -236,7 +236,7 @@ fn role(view: &ClusterView, name: &str, leads: bool) -> &'static str {
     }
 }
 
-fn lag(out: &mut Object, kind: &str, lsn: Option<Lsn>, end: Lsn) {
+fn lag(out: &mut JsonObject, kind: &str, lsn: Option<Lsn>, end: Lsn) {
     let (lag, position) = (format!("{kind}lag"), format!("{kind}lsn"));
     match lsn.filter(|lsn| *lsn != Lsn(0)) {
         Some(lsn) => out.number(&lag, end.ahead_of(lsn)).text(&position, &lsn.to_string()),
@@ -280,7 +280,7 @@ pub fn config(view: &ClusterView) -> Option<String> {
 #[must_use]
 pub fn failsafe(view: &ClusterView) -> Option<String> {
     let map = view.failsafe.as_ref()?;
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     for (name, url) in map {
         out.text(name.as_str(), url);
     }
@@ -294,11 +294,11 @@ pub fn role_document(status: &NodeStatus, hostname: &str, timestamp: f64, now: M
     let answers = status.server.is_some();
     let fresh = now.since(status.looked) <= health::PRIMARY_STALE;
     let role = match status.role {
-        Role::Primary if answers && status.writable && fresh => "primary",
-        Role::Replica | Role::StandbyLeader | Role::Promoted if answers => "replica",
+        PostgresRole::Primary if answers && status.writable && fresh => "primary",
+        PostgresRole::Replica | PostgresRole::StandbyLeader | PostgresRole::Promoted if answers => "replica",
         _ => "unknown",
     };
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     out.text("role", role).text("hostname", hostname).raw("timestamp", &format!("{timestamp:?}"));
     out.text("name", status.name.as_str()).text("scope", &status.scope).text("state", status.state.text());
     out.flag("leader", status.lease.is_some_and(|lease| now < lease.until));
@@ -308,16 +308,16 @@ pub fn role_document(status: &NodeStatus, hostname: &str, timestamp: f64, now: M
 /// `GET /why`: the last decision, its reason, and why each member cannot become leader. Includes
 /// earlier decisions if they were requested.
 #[must_use]
-pub fn why(status: &NodeStatus, history: Option<&[Entry]>) -> String {
+pub fn why(status: &NodeStatus, history: Option<&[DecisionSummary]>) -> String {
     let why = &status.why;
-    let mut obstacles = Object::new();
+    let mut obstacles = JsonObject::new();
     for (name, obstacle) in &why.obstacles {
         match obstacle {
             Some(text) => obstacles.text(name.as_str(), text),
             None => obstacles.null(name.as_str()),
         };
     }
-    let mut out = Object::new();
+    let mut out = JsonObject::new();
     out.text("name", status.name.as_str()).text("scope", &status.scope);
     out.text("because", &why.because).number("since", why.since);
     out.raw("steps", &array(why.steps.iter().map(|step| quoted(step))));
@@ -333,8 +333,8 @@ fn retrying(status: &NodeStatus) -> String {
     array(status.retrying.iter().map(|one| spaced(&serde_json::to_value(one).unwrap_or_default())))
 }
 
-fn recorded(entry: &Entry) -> String {
-    let mut out = Object::new();
+fn recorded(entry: &DecisionSummary) -> String {
+    let mut out = JsonObject::new();
     out.text("at", &entry.at).text("because", &entry.because);
     out.raw("steps", &array(entry.steps.iter().map(|step| quoted(step))));
     out.number("quiet", entry.quiet).number("lost", entry.lost);

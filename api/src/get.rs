@@ -11,23 +11,23 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
 use serde_json::json;
 
-use crate::identity::Identity;
+use crate::identity::CallerIdentity;
 use crate::json_format::spaced;
-use crate::response::{self, Answer};
+use crate::response::{self, HttpResponse};
 use crate::state::ApiState;
 use crate::status::NodeStatus;
 use crate::{documents, health, metrics, routes, status_page, wall_clock};
 
-type Node = State<Arc<ApiState>>;
+type GetState = State<Arc<ApiState>>;
 
 /// The status and the cluster view at the time of the request.
-pub(crate) struct Known {
+pub(crate) struct StatusAndView {
     status: Arc<NodeStatus>,
     view: Option<Arc<ClusterView>>,
     now: Moment,
 }
 
-impl FromRequestParts<Arc<ApiState>> for Known {
+impl FromRequestParts<Arc<ApiState>> for StatusAndView {
     type Rejection = Infallible;
 
     async fn from_request_parts(_: &mut Parts, node: &Arc<ApiState>) -> Result<Self, Infallible> {
@@ -41,11 +41,11 @@ fn query(uri: &Uri) -> &str {
 }
 
 /// Returns a document, or an error page with `code` if there is none.
-fn document(code: u16, text: Option<String>) -> Answer {
+fn document(code: u16, text: Option<String>) -> HttpResponse {
     text.map_or_else(|| response::error(code, None), |text| response::json(200, text))
 }
 
-pub(crate) async fn health(State(node): Node, uri: Uri, headers: HeaderMap) -> Answer {
+pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) -> HttpResponse {
     if status_page::is_wanted(uri.path(), &headers) {
         return status_page::page();
     }
@@ -57,15 +57,15 @@ pub(crate) async fn health(State(node): Node, uri: Uri, headers: HeaderMap) -> A
     response::json(code, node.document(status, now))
 }
 
-pub(crate) async fn liveness(known: Known) -> Answer {
+pub(crate) async fn liveness(known: StatusAndView) -> HttpResponse {
     response::bare(health::liveness(&known.status, known.now))
 }
 
-pub(crate) async fn readiness(known: Known, uri: Uri) -> Answer {
+pub(crate) async fn readiness(known: StatusAndView, uri: Uri) -> HttpResponse {
     response::bare(health::readiness(query(&uri), &known.status, known.now))
 }
 
-pub(crate) async fn patroni(State(node): Node, method: Method, uri: Uri) -> Answer {
+pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> HttpResponse {
     // Without a leader, Patroni's members ask for these positions too, and do not write `?fresh`.
     let elects = query(&uri) == "fresh" || node.view().is_none_or(|view| view.leader.is_none());
     match method {
@@ -78,7 +78,7 @@ pub(crate) async fn patroni(State(node): Node, method: Method, uri: Uri) -> Answ
 }
 
 /// While the store is down, returns the last known state with status 503.
-pub(crate) async fn cluster(known: Known) -> Answer {
+pub(crate) async fn cluster(known: StatusAndView) -> HttpResponse {
     let code = if health::store_is_fresh(&known.status, known.now) { 200 } else { 503 };
     match known.view {
         Some(view) => response::json(code, documents::cluster(&view, &known.status.scope)),
@@ -86,34 +86,34 @@ pub(crate) async fn cluster(known: Known) -> Answer {
     }
 }
 
-pub(crate) async fn members(known: Known) -> Answer {
+pub(crate) async fn members(known: StatusAndView) -> HttpResponse {
     document(503, known.view.as_deref().map(documents::members))
 }
 
-pub(crate) async fn history(known: Known) -> Answer {
+pub(crate) async fn history(known: StatusAndView) -> HttpResponse {
     response::json(200, known.view.as_deref().map_or_else(|| "[]".to_owned(), documents::history))
 }
 
-pub(crate) async fn config(known: Known) -> Answer {
+pub(crate) async fn config(known: StatusAndView) -> HttpResponse {
     document(502, known.view.as_deref().and_then(documents::config))
 }
 
-pub(crate) async fn failsafe(known: Known) -> Answer {
+pub(crate) async fn failsafe(known: StatusAndView) -> HttpResponse {
     document(502, known.view.as_deref().and_then(documents::failsafe))
 }
 
-pub(crate) async fn metrics(State(node): Node, known: Known) -> Answer {
+pub(crate) async fn metrics(State(node): GetState, known: StatusAndView) -> HttpResponse {
     let requests = node.requests.load(Ordering::Relaxed);
     response::metrics(metrics::page(&known.status, known.view.as_deref(), requests, known.now))
 }
 
-pub(crate) async fn role(State(node): Node, known: Known) -> Answer {
+pub(crate) async fn role(State(node): GetState, known: StatusAndView) -> HttpResponse {
     let time = wall_clock::epoch(wall_clock::now());
     response::json(200, documents::role_document(&known.status, &node.hostname, time, known.now))
 }
 
 /// With `?last=` or `?since=`, also returns earlier decisions.
-pub(crate) async fn why(State(node): Node, known: Known, uri: Uri) -> Answer {
+pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -> HttpResponse {
     let asked = |key: &str| health::first(query(&uri), key);
     let last = asked("last").map(|text| text.parse::<usize>().ok().filter(|last| *last > 0));
     let since = asked("since").map(|text| wall_clock::schedule(&text).ok().map(|(since, _)| since));
@@ -131,15 +131,15 @@ pub(crate) async fn why(State(node): Node, known: Known, uri: Uri) -> Answer {
     response::json(200, documents::why(&known.status, history.as_deref()))
 }
 
-pub(crate) async fn backups(known: Known) -> Answer {
+pub(crate) async fn backups(known: StatusAndView) -> HttpResponse {
     response::json(200, serde_json::to_string(&*known.status.backups).unwrap_or_default())
 }
 
 /// Returns the user who is logged in, for the status page.
-pub(crate) async fn login(Extension(caller): Extension<Identity>) -> Answer {
+pub(crate) async fn login(Extension(caller): Extension<CallerIdentity>) -> HttpResponse {
     response::json(200, spaced(&json!({"name": caller.name, "role": caller.right})))
 }
 
-pub(crate) async fn openapi() -> Answer {
+pub(crate) async fn openapi() -> HttpResponse {
     response::json(200, routes::openapi())
 }

@@ -9,7 +9,7 @@ use config::quantity;
 use dcs::{Lsn, Moment};
 use serde_json::Value;
 
-use crate::status::{NodeStatus, Position, PostgresState, Role};
+use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
 
 /// If the last check of PostgreSQL is older, the node does not report that it is the primary. An
 /// idle node checks it every four seconds. A shorter limit would report a healthy primary as failed
@@ -28,7 +28,7 @@ pub const NOT: u16 = 503;
 #[must_use]
 pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
     let path = if path == "/" { "/primary" } else { path };
-    let held = Held::read(status, now);
+    let held = LeaseRole::read(status, now);
     let has = |part: &str| path.contains(part);
     if has("standby_leader") || has("standby-leader") {
         return code(held.standby_leader);
@@ -66,7 +66,7 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
 /// `/liveness`: succeeds if the node's main loop is running, or if the cluster is paused.
 #[must_use]
 pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
-    let primary = status.role == Role::Primary && status.state == PostgresState::Running;
+    let primary = status.role == PostgresRole::Primary && status.state == PostgresState::Running;
     let patience = status.loop_wait + status.ttl * if primary { 1 } else { 2 };
     code(status.pause || status.last_cycle + patience > now)
 }
@@ -74,7 +74,7 @@ pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
 /// `/readiness`: succeeds for the leader, and for a replica that streams without too much lag.
 #[must_use]
 pub fn readiness(query: &str, status: &NodeStatus, now: Moment) -> u16 {
-    if Held::read(status, now).leader {
+    if LeaseRole::read(status, now).leader {
         return FINE;
     }
     if !is_running(status, now) || !streams(status) {
@@ -104,20 +104,21 @@ pub fn failsafe_is_active(status: &NodeStatus, now: Moment) -> bool {
 
 /// The node's role according to its lease. In a paused cluster without the store, according to
 /// PostgreSQL.
-struct Held {
+struct LeaseRole {
     leader: bool,
     primary: bool,
     standby_leader: bool,
     hides_replica: bool,
 }
 
-impl Held {
+impl LeaseRole {
     fn read(status: &NodeStatus, now: Moment) -> Self {
         let writes = status.writable && now.since(status.looked) <= PRIMARY_STALE;
         let held = status.lease.is_some_and(|lease| now < lease.until) && !status.cut_off;
         let lapsed = status.lease.is_some() && !held;
         if status.pause && (lapsed || !store_is_fresh(status, now)) {
-            let (primary, standby) = (status.role == Role::Primary, status.role == Role::StandbyLeader);
+            let (primary, standby) =
+                (status.role == PostgresRole::Primary, status.role == PostgresRole::StandbyLeader);
             return Self {
                 leader: primary || standby,
                 primary: primary && writes,
@@ -130,7 +131,7 @@ impl Held {
             primary: held && writes && !status.standby_cluster,
             standby_leader: held
                 && status.standby_cluster
-                && matches!(status.role, Role::Replica | Role::StandbyLeader),
+                && matches!(status.role, PostgresRole::Replica | PostgresRole::StandbyLeader),
             hides_replica: held && status.standby_cluster,
         }
     }
@@ -147,7 +148,7 @@ fn is_running(status: &NodeStatus, now: Moment) -> bool {
 }
 
 fn is_replica(query: &str, status: &NodeStatus, now: Moment) -> bool {
-    status.role == Role::Replica
+    status.role == PostgresRole::Replica
         && !status.tags.noloadbalance
         && is_running(status, now)
         && !is_lagging(query, status)
@@ -171,14 +172,14 @@ fn leader_position(status: &NodeStatus) -> Lsn {
 
 fn upstream(status: &NodeStatus) -> Option<Lsn> {
     match &status.server.as_ref()?.position {
-        Position::Standby { upstream, .. } => *upstream,
-        Position::Primary(_) => None,
+        WalPosition::Standby { upstream, .. } => *upstream,
+        WalPosition::Primary(_) => None,
     }
 }
 
 fn standby_positions(status: &NodeStatus) -> (Lsn, Lsn) {
     match status.server.as_ref().map(|server| &server.position) {
-        Some(Position::Standby { received, replayed, .. }) => {
+        Some(WalPosition::Standby { received, replayed, .. }) => {
             (received.unwrap_or_default(), replayed.unwrap_or_default())
         }
         _ => (Lsn(0), Lsn(0)),

@@ -3,7 +3,7 @@
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{PasswordHash, Right, Secret, User};
+use config::{PasswordHash, RestUser, Secret, UserRight};
 
 /// The cost of a new hash: 19 MiB and two passes, the minimum that OWASP recommends.
 const COST: (u32, u32, u32) = (19 * 1024, 2, 1);
@@ -13,7 +13,7 @@ const MAPPED: usize = 33 * 1024;
 
 /// The identity of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct CallerIdentity {
     /// The configured user; `None` for all other clients.
     pub name: Option<String>,
     /// True if the user is a program.
@@ -21,19 +21,19 @@ pub struct Identity {
     /// The user who knows this program's password.
     pub owner: Option<String>,
     /// What the user may do.
-    pub right: Right,
+    pub right: UserRight,
 }
 
-impl Identity {
+impl CallerIdentity {
     /// A client without a user name, with the normal rights.
     #[must_use]
     pub fn nobody() -> Self {
-        Self { name: None, automation: false, owner: None, right: Right::Operate }
+        Self { name: None, automation: false, owner: None, right: UserRight::Operate }
     }
 
     /// The identity of a configured user.
     #[must_use]
-    pub fn of(user: &User) -> Self {
+    pub fn of(user: &RestUser) -> Self {
         Self {
             name: Some(user.name.clone()),
             automation: user.automation,
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_read_or_nobody() {
+    fn the_authorization_header_is_parsed_or_ignored() {
         assert_eq!(basic(b"Basic YWRtaW46YTpi"), Some(("admin".to_owned(), "a:b".to_owned())));
         for wrong in ["Basic", "Basic !", "Bearer YWRtaW46YTpi", "Basic YWRtaW4="] {
             assert_eq!(basic(wrong.as_bytes()), None, "{wrong}");

@@ -9,9 +9,9 @@ use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
 
 /// A JSON object that is being built. The keys keep their order.
-pub(crate) struct Object(String);
+pub(crate) struct JsonObject(String);
 
-impl Object {
+impl JsonObject {
     pub(crate) fn new() -> Self {
         Self("{".to_owned())
     }
@@ -81,7 +81,7 @@ pub(crate) fn array(items: impl IntoIterator<Item = String>) -> String {
 pub(crate) fn spaced(value: &Value) -> String {
     let mut bytes = Vec::new();
     // This cannot fail, because it writes into memory.
-    let _ = value.serialize(&mut Serializer::with_formatter(&mut bytes, Spaced));
+    let _ = value.serialize(&mut Serializer::with_formatter(&mut bytes, SpacedFormatter));
     String::from_utf8(bytes).unwrap_or_default()
 }
 
@@ -90,15 +90,15 @@ pub(crate) fn quoted(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()
 }
 
-struct Spaced;
+struct SpacedFormatter;
 
-impl Spaced {
+impl SpacedFormatter {
     fn separate<W: ?Sized + io::Write>(writer: &mut W, first: bool) -> io::Result<()> {
         if first { Ok(()) } else { writer.write_all(b", ") }
     }
 }
 
-impl Formatter for Spaced {
+impl Formatter for SpacedFormatter {
     fn begin_array_value<W: ?Sized + io::Write>(&mut self, writer: &mut W, first: bool) -> io::Result<()> {
         Self::separate(writer, first)
     }

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 
 use dcs::{ClusterView, Moment};
 
-use crate::backups::Backups;
+use crate::backups::BackupCatalog;
 use crate::cluster_settings;
 use crate::health;
 use crate::statistics::Statistics;
-use crate::status::{NodeStatus, Position, PostgresState, Role};
+use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
 use crate::wall_clock;
 use crate::{MATRIARCH_VERSION, PATRONI_VERSION};
 
@@ -21,7 +21,7 @@ const STATES: &str = "0=initdb, 1=initdb_failed, 2=custom_bootstrap, 3=custom_bo
 /// Returns the metrics page. `requests` is the number of requests since the daemon started.
 #[must_use]
 pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now: Moment) -> String {
-    let mut page = Page {
+    let mut page = MetricsPage {
         text: String::with_capacity(6000),
         labels: format!(
             "{{scope=\"{}\",name=\"{}\"}}",
@@ -38,13 +38,13 @@ pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now:
     page.text
 }
 
-fn server(page: &mut Page, status: &NodeStatus) {
+fn server(page: &mut MetricsPage, status: &NodeStatus) {
     let server = status.server.as_ref();
     let running = server.is_some() && status.state == PostgresState::Running;
     let (mut location, mut received, mut replayed, mut at, mut paused) = (0, 0, 0, "0".to_owned(), false);
     match server.map(|server| &server.position) {
-        Some(Position::Primary(lsn)) => location = lsn.0,
-        Some(Position::Standby { received: r, replayed: p, replayed_at, paused: held, .. }) => {
+        Some(WalPosition::Primary(lsn)) => location = lsn.0,
+        Some(WalPosition::Standby { received: r, replayed: p, replayed_at, paused: held, .. }) => {
             received = r.or(*p).unwrap_or_default().0;
             replayed = p.unwrap_or_default().0;
             at = replayed_at.as_ref().map_or(at, |(_, epoch)| format!("{epoch:?}"));
@@ -52,9 +52,9 @@ fn server(page: &mut Page, status: &NodeStatus) {
         }
         None => {}
     }
-    let is = |role: Role| u8::from(status.role == role);
+    let is = |role: PostgresRole| u8::from(status.role == role);
     // A server that does not answer is not a synchronous standby, whatever the store says.
-    let acknowledges = server.is_some() && status.role == Role::Replica;
+    let acknowledges = server.is_some() && status.role == PostgresRole::Replica;
     page.gauge("patroni_version", "Patroni semver without periods.", padded(PATRONI_VERSION));
     page.gauge(
         "patroni_postgres_running",
@@ -63,7 +63,11 @@ fn server(page: &mut Page, status: &NodeStatus) {
     );
     let started = server.map_or_else(|| "0".to_owned(), |server| format!("{:?}", server.started_epoch));
     page.gauge("patroni_postmaster_start_time", "Epoch seconds since Postgres started.", started);
-    page.gauge("patroni_primary", "Value is 1 if this node is the leader, 0 otherwise.", is(Role::Primary));
+    page.gauge(
+        "patroni_primary",
+        "Value is 1 if this node is the leader, 0 otherwise.",
+        is(PostgresRole::Primary),
+    );
     page.counter(
         "patroni_xlog_location",
         "Current location of the Postgres transaction log, 0 if this node is not the leader.",
@@ -72,9 +76,13 @@ fn server(page: &mut Page, status: &NodeStatus) {
     page.gauge(
         "patroni_standby_leader",
         "Value is 1 if this node is the standby_leader, 0 otherwise.",
-        is(Role::StandbyLeader),
+        is(PostgresRole::StandbyLeader),
     );
-    page.gauge("patroni_replica", "Value is 1 if this node is a replica, 0 otherwise.", is(Role::Replica));
+    page.gauge(
+        "patroni_replica",
+        "Value is 1 if this node is a replica, 0 otherwise.",
+        is(PostgresRole::Replica),
+    );
     page.gauge(
         "patroni_sync_standby",
         "Value is 1 if this node is a sync standby, 0 otherwise.",
@@ -103,7 +111,7 @@ fn server(page: &mut Page, status: &NodeStatus) {
     page.gauge("patroni_postgres_server_version", "Version of Postgres (if running), 0 otherwise.", version);
 }
 
-fn standby(page: &mut Page, (received, replayed, at, paused): (u64, u64, String, bool)) {
+fn standby(page: &mut MetricsPage, (received, replayed, at, paused): (u64, u64, String, bool)) {
     page.counter(
         "patroni_xlog_received_location",
         "Current location of the received Postgres transaction log, 0 if this node is not a replica.",
@@ -126,7 +134,7 @@ fn standby(page: &mut Page, (received, replayed, at, paused): (u64, u64, String,
     );
 }
 
-fn cluster(page: &mut Page, status: &NodeStatus, view: Option<&ClusterView>, now: Moment) {
+fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterView>, now: Moment) {
     let fresh = health::store_is_fresh(status, now);
     page.gauge(
         "patroni_cluster_unlocked",
@@ -186,7 +194,7 @@ fn cluster(page: &mut Page, status: &NodeStatus, view: Option<&ClusterView>, now
     );
 }
 
-fn own(page: &mut Page, status: &NodeStatus, requests: u64, now: Moment) {
+fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) {
     page.gauge("matriarch_version", "matriarch semver without periods.", padded(MATRIARCH_VERSION));
     page.gauge(
         "matriarch_writable",
@@ -241,9 +249,9 @@ fn own(page: &mut Page, status: &NodeStatus, requests: u64, now: Moment) {
 
 /// How far a standby is behind its upstream server. The time is 0 if it has replayed everything,
 /// because an idle leader sends no new commits.
-fn lag(page: &mut Page, status: &NodeStatus) {
+fn lag(page: &mut MetricsPage, status: &NodeStatus) {
     let position = status.server.as_ref().map(|server| &server.position);
-    let Some(Position::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
+    let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
     let bytes = upstream.unwrap_or_default().ahead_of(replayed.unwrap_or_default());
     let committed = replayed_at.as_ref().map(|(_, at)| wall_clock::epoch(wall_clock::now()) - at);
     let seconds = committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0);
@@ -255,7 +263,7 @@ fn lag(page: &mut Page, status: &NodeStatus) {
     );
 }
 
-fn statistics(page: &mut Page, read: &Statistics) {
+fn statistics(page: &mut MetricsPage, read: &Statistics) {
     if read.connections_max > 0 {
         page.gauge("matriarch_connections", "Client connections in use.", read.connections);
         page.gauge(
@@ -286,7 +294,7 @@ fn statistics(page: &mut Page, read: &Statistics) {
 }
 
 /// Only the leader knows the backups.
-fn backups(page: &mut Page, known: &Backups) {
+fn backups(page: &mut MetricsPage, known: &BackupCatalog) {
     if known.read_at.is_none() && known.error.is_empty() {
         return;
     }
@@ -303,7 +311,7 @@ fn backups(page: &mut Page, known: &Backups) {
     );
 }
 
-fn retrying(page: &mut Page, status: &NodeStatus) {
+fn retrying(page: &mut MetricsPage, status: &NodeStatus) {
     page.gauge(
         "matriarch_retrying",
         "How many kinds of work this node has tried for more than a minute without success; matriarchctl why names them.",
@@ -320,7 +328,7 @@ fn retrying(page: &mut Page, status: &NodeStatus) {
     }
 }
 
-fn guard(page: &mut Page, status: &NodeStatus) {
+fn guard(page: &mut MetricsPage, status: &NodeStatus) {
     let guard = &status.guard;
     page.gauge(
         "matriarch_fencer_running",
@@ -393,12 +401,12 @@ fn escaped(label: &str) -> String {
     label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-struct Page {
+struct MetricsPage {
     text: String,
     labels: String,
 }
 
-impl Page {
+impl MetricsPage {
     fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
         let labels = &self.labels;
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name}{labels} {value}\n");

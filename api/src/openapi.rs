@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::MATRIARCH_VERSION;
 use crate::routes::{Endpoint, ROUTES, Route};
-use crate::schemas::{self, Bodies};
+use crate::schemas::{self, EndpointBodies};
 
 /// Returns the OpenAPI document.
 #[must_use]
@@ -72,7 +72,7 @@ fn operation(route: &Route) -> Value {
 }
 
 /// An answer with this status code. Errors are told as text, which Patroni calls HTML.
-fn answer(route: &Route, bodies: &Bodies, code: u16) -> Value {
+fn answer(route: &Route, bodies: &EndpointBodies, code: u16) -> Value {
     let status = StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason());
     let mut answer = json!({"description": status.unwrap_or("Answer")});
     let text = |kind: &str| json!({kind: {"schema": {"type": "string"}}});

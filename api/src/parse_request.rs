@@ -9,23 +9,28 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use crate::cluster_settings::is_on;
-use crate::command::{Command, Consultation, HandoverRequest, Reply, RestartRequest};
-use crate::identity::Identity;
+use crate::command::{ApprovalCommand, CommandReply, HandoverRequest, RestCommand, RestartRequest};
+use crate::identity::CallerIdentity;
 use crate::wall_clock::{self, BadSchedule};
 
-type Object = Map<String, Value>;
+type RequestObject = Map<String, Value>;
 
 /// Reads `POST /switchover` (`failover` is false) or `POST /failover`.
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn handover(failover: bool, body: &Object, paused: bool, now: Timestamp) -> Result<Command, Reply> {
+pub fn handover(
+    failover: bool,
+    body: &RequestObject,
+    paused: bool,
+    now: Timestamp,
+) -> Result<RestCommand, CommandReply> {
     let leader = name(body, "leader")?;
     let candidate = match name(body, "candidate")? {
         Some(candidate) => Some(candidate),
         None => name(body, "member")?,
     };
-    let refuse = |text: &str| Err(Reply::text(400, text));
+    let refuse = |text: &str| Err(CommandReply::text(400, text));
     if failover && candidate.is_none() {
         return refuse("Failover could be performed only to a specific candidate");
     }
@@ -48,17 +53,17 @@ pub fn handover(failover: bool, body: &Object, paused: bool, now: Timestamp) -> 
     if leader.is_some() && leader == candidate {
         return refuse("Switchover target and source are the same");
     }
-    Ok(Command::Handover(HandoverRequest { leader, candidate, scheduled_at }))
+    Ok(RestCommand::Handover(HandoverRequest { leader, candidate, scheduled_at }))
 }
 
 /// Reads `POST /restart`.
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn restart(body: &Object, paused: bool, now: Timestamp) -> Result<Command, Reply> {
+pub fn restart(body: &RequestObject, paused: bool, now: Timestamp) -> Result<RestCommand, CommandReply> {
     let mut request = RestartRequest::default();
     if paused && body.contains_key("schedule") {
-        return Err(Reply::text(500, "Can't schedule restart in the paused state"));
+        return Err(CommandReply::text(500, "Can't schedule restart in the paused state"));
     }
     for (key, value) in body {
         match key.as_str() {
@@ -70,20 +75,20 @@ pub fn restart(body: &Object, paused: bool, now: Timestamp) -> Result<Command, R
             "restart_pending" => request.restart_pending = true,
             other => {
                 let text = format!("Unknown filter for the scheduled restart: {other}");
-                return Err(Reply::text(400, text));
+                return Err(CommandReply::text(400, text));
             }
         }
     }
-    Ok(Command::Restart(request))
+    Ok(RestCommand::Restart(request))
 }
 
 /// Reads `POST /reinitialize`. Accepts both spellings of `from_leader`. `entry` exists only in
 /// matriarch.
 #[must_use]
-pub fn reinitialize(body: &Object) -> Command {
+pub fn reinitialize(body: &RequestObject) -> RestCommand {
     let on = |key: &str| body.get(key).is_some_and(is_on);
     let entry = body.get("entry").and_then(Value::as_str).filter(|entry| !entry.is_empty());
-    Command::Reinitialize {
+    RestCommand::Reinitialize {
         force: on("force"),
         from_leader: on("from_leader") || on("from-leader"),
         entry: entry.map(str::to_owned),
@@ -94,12 +99,14 @@ pub fn reinitialize(body: &Object) -> Command {
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn summons(body: &Object) -> Result<Command, Reply> {
+pub fn summons(body: &RequestObject) -> Result<RestCommand, CommandReply> {
     let name = body.get("name").and_then(Value::as_str).and_then(|name| NodeName::new(name).ok());
     let epoch = body.get("epoch").and_then(Value::as_i64).map(Epoch);
     match name.zip(epoch) {
-        Some((leader, epoch)) => Ok(Command::DetachRequest { leader, epoch }),
-        None => Err(Reply::text(400, "name should be a member's name, and epoch the number of its epoch")),
+        Some((leader, epoch)) => Ok(RestCommand::DetachRequest { leader, epoch }),
+        None => {
+            Err(CommandReply::text(400, "name should be a member's name, and epoch the number of its epoch"))
+        }
     }
 }
 
@@ -107,13 +114,13 @@ pub fn summons(body: &Object) -> Result<Command, Reply> {
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn ask(by: Identity, body: &Object) -> Result<Command, Reply> {
+pub fn ask(by: CallerIdentity, body: &RequestObject) -> Result<RestCommand, CommandReply> {
     let text = |key: &str| body.get(key).and_then(Value::as_str).map(str::to_owned);
     let Some(act) = text("act") else {
-        return Err(Reply::text(400, "act is missing: say what is to be done, such as unprotect"));
+        return Err(CommandReply::text(400, "act is missing: say what is to be done, such as unprotect"));
     };
     let reason = text("reason").unwrap_or_default();
-    Ok(Command::Consult(Consultation::Ask { by, act, object: text("object"), reason }))
+    Ok(RestCommand::Consult(ApprovalCommand::Ask { by, act, object: text("object"), reason }))
 }
 
 /// Reads `POST /approvals/agree`: `ticket`; `act`, `place` and `object` as the user saw them; and
@@ -121,15 +128,20 @@ pub fn ask(by: Identity, body: &Object) -> Result<Command, Reply> {
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn agree(by: Identity, body: &Object) -> Result<Command, Reply> {
+pub fn agree(by: CallerIdentity, body: &RequestObject) -> Result<RestCommand, CommandReply> {
     let text = |key: &str| body.get(key).and_then(Value::as_str).map(str::to_owned);
     let missing =
-        |key: &str| Reply::text(400, format!("{key} is missing: send it as GET /approvals shows it"));
+        |key: &str| CommandReply::text(400, format!("{key} is missing: send it as GET /approvals shows it"));
     let ticket = text("ticket").and_then(|ticket| u128::from_str_radix(&ticket, 16).ok());
     let ticket = ticket.ok_or_else(|| missing("ticket"))?;
     let seen = |key: &str| text(key).ok_or_else(|| missing(key));
     let saw = [seen("act")?, seen("place")?, seen("object")?];
-    Ok(Command::Consult(Consultation::Agree { by, ticket, saw, words: text("words").unwrap_or_default() }))
+    Ok(RestCommand::Consult(ApprovalCommand::Agree {
+        by,
+        ticket,
+        saw,
+        words: text("words").unwrap_or_default(),
+    }))
 }
 
 /// Converts a version to PostgreSQL's number: `16.1` is 160001, `9.5.3` is 90503.
@@ -152,48 +164,54 @@ fn is_given(value: &Value) -> bool {
     !value.is_null() && value != "" && value != &Value::Bool(false)
 }
 
-fn name(body: &Object, key: &str) -> Result<Option<String>, Reply> {
+fn name(body: &RequestObject, key: &str) -> Result<Option<String>, CommandReply> {
     match body.get(key) {
         Some(Value::String(name)) if !name.is_empty() => Ok(Some(name.clone())),
         Some(value) if is_given(value) => {
-            Err(Reply::text(400, format!("{key} should be the name of a member")))
+            Err(CommandReply::text(400, format!("{key} should be the name of a member")))
         }
         _ => Ok(None),
     }
 }
 
-fn schedule(value: &Value, action: &str, now: Timestamp) -> Result<(i64, String), Reply> {
+fn schedule(value: &Value, action: &str, now: Timestamp) -> Result<(i64, String), CommandReply> {
     let parsed = value.as_str().map_or(Err(BadSchedule::NotATime), wall_clock::schedule);
     match parsed {
-        Err(BadSchedule::NotATime) => Err(Reply::text(
+        Err(BadSchedule::NotATime) => Err(CommandReply::text(
             422,
             "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601",
         )),
-        Err(BadSchedule::NoZone) => {
-            Err(Reply::text(400, format!("Timezone information is mandatory for the scheduled {action}")))
+        Err(BadSchedule::NoZone) => Err(CommandReply::text(
+            400,
+            format!("Timezone information is mandatory for the scheduled {action}"),
+        )),
+        Ok((time, _)) if time < now => {
+            Err(CommandReply::text(422, format!("Cannot schedule {action} in the past")))
         }
-        Ok((time, _)) if time < now => Err(Reply::text(422, format!("Cannot schedule {action} in the past"))),
         Ok((time, text)) => Ok((time.as_second(), text)),
     }
 }
 
-fn role(value: &Value) -> Result<String, Reply> {
+fn role(value: &Value) -> Result<String, CommandReply> {
     match value.as_str() {
         Some(role @ ("primary" | "standby_leader" | "replica")) => Ok(role.to_owned()),
-        _ => Err(Reply::text(400, "PostgreSQL role should be either primary, standby_leader, or replica")),
+        _ => Err(CommandReply::text(
+            400,
+            "PostgreSQL role should be either primary, standby_leader, or replica",
+        )),
     }
 }
 
-fn version(value: &Value) -> Result<(u32, String), Reply> {
+fn version(value: &Value) -> Result<(u32, String), CommandReply> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    version_number(&text).map(|number| (number, text)).map_err(|problem| Reply::text(400, problem))
+    version_number(&text).map(|number| (number, text)).map_err(|problem| CommandReply::text(400, problem))
 }
 
 /// Reads a timeout and rounds it to whole seconds, as Patroni does. 0 is refused.
-fn timeout(value: &Value) -> Result<Duration, Reply> {
+fn timeout(value: &Value) -> Result<Duration, CommandReply> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     quantity::in_unit(&text, "s")
         .and_then(|seconds| Duration::try_from_secs_f64(seconds.round_ties_even()).ok())
         .filter(|timeout| !timeout.is_zero())
-        .ok_or_else(|| Reply::text(400, "Timeout should be a positive number of seconds"))
+        .ok_or_else(|| CommandReply::text(400, "Timeout should be a positive number of seconds"))
 }

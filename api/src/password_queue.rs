@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use config::PasswordHash;
 use dcs::client_network;
 
-use crate::access::Denied;
+use crate::access::AccessDenied;
 use crate::identity;
 
 /// Maximum number of passwords that wait to be checked: in total, and per client.
@@ -18,14 +18,14 @@ const MOST_OF_ONE: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PasswordQueue {
     turn: Arc<tokio::sync::Mutex<()>>,
-    waiting: Waiting,
+    waiting: WaitingClients,
 }
 
 /// The clients that wait.
-type Waiting = Arc<Mutex<Vec<IpAddr>>>;
+type WaitingClients = Arc<Mutex<Vec<IpAddr>>>;
 
 /// A place in the queue. It becomes free when this is dropped.
-struct Place(Waiting, IpAddr);
+struct QueuePlace(WaitingClients, IpAddr);
 
 impl PasswordQueue {
     /// Checks a password. If none is configured, returns false after the same time.
@@ -34,8 +34,8 @@ impl PasswordQueue {
         password: &str,
         known: Option<&PasswordHash>,
         address: IpAddr,
-    ) -> Result<bool, Denied> {
-        let place = self.enter(client_network(address)).ok_or(Denied::Busy)?;
+    ) -> Result<bool, AccessDenied> {
+        let place = self.enter(client_network(address)).ok_or(AccessDenied::Busy)?;
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let (password, hash) = (password.to_owned(), known.cloned().unwrap_or_else(identity::of_no_password));
         // This is slow, so use another thread. Health checks are answered meanwhile. The thread keeps
@@ -49,18 +49,18 @@ impl PasswordQueue {
     }
 
     /// A client that does not wait yet always gets a place. So many busy clients keep out no other.
-    fn enter(&self, client: IpAddr) -> Option<Place> {
+    fn enter(&self, client: IpAddr) -> Option<QueuePlace> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let of_this = waiting.iter().filter(|other| **other == client).count();
         if of_this >= MOST_OF_ONE || (of_this > 0 && waiting.len() >= MOST) {
             return None;
         }
         waiting.push(client);
-        Some(Place(Arc::clone(&self.waiting), client))
+        Some(QueuePlace(Arc::clone(&self.waiting), client))
     }
 }
 
-impl Drop for Place {
+impl Drop for QueuePlace {
     fn drop(&mut self) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = waiting.iter().position(|client| *client == self.1) {

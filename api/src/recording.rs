@@ -21,7 +21,7 @@ pub const REMEMBERED: usize = 2000;
 
 /// The first line of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct RecordingHeader {
     /// The format of the lines ([`FORMAT`]).
     pub matriarch_decisions: u32,
     /// The version of matriarch that wrote the file.
@@ -34,7 +34,7 @@ pub struct Header {
 
 /// The summary of a recorded decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct DecisionSummary {
     /// The time, as ISO 8601 in UTC.
     pub at: String,
     /// Number of equal decisions without an action since the last entry.
@@ -47,7 +47,7 @@ pub struct Entry {
     pub steps: Vec<String>,
 }
 
-impl Entry {
+impl DecisionSummary {
     /// True if the decision was recorded at `moment` or later, or if its time is invalid.
     #[must_use]
     pub fn is_since(&self, moment: Timestamp) -> bool {
@@ -61,9 +61,9 @@ pub struct Recording {
     /// The path of the file.
     pub file: PathBuf,
     /// The first line.
-    pub header: Header,
+    pub header: RecordingHeader,
     /// The decisions: line number, summary, and the full line.
-    pub decisions: Vec<(usize, Entry, String)>,
+    pub decisions: Vec<(usize, DecisionSummary, String)>,
     /// Number of incomplete lines.
     pub torn: usize,
 }
@@ -156,21 +156,21 @@ fn read_file(file: &Path) -> Result<Option<Recording>, RecordingError> {
 
 /// Reads the first line. Returns `None` if it is invalid.
 #[must_use]
-pub fn header(line: &[u8]) -> Option<Header> {
+pub fn header(line: &[u8]) -> Option<RecordingHeader> {
     serde_json::from_slice(line.strip_suffix(b"\n")?).ok()
 }
 
 /// The latest decisions of a node. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Recollection(Arc<Mutex<VecDeque<Entry>>>);
+pub struct RecentDecisions(Arc<Mutex<VecDeque<DecisionSummary>>>);
 
-impl Recollection {
-    fn with<T>(&self, act: impl FnOnce(&mut VecDeque<Entry>) -> T) -> T {
+impl RecentDecisions {
+    fn with<T>(&self, act: impl FnOnce(&mut VecDeque<DecisionSummary>) -> T) -> T {
         act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Adds a new decision.
-    pub fn add(&self, entry: Entry) {
+    pub fn add(&self, entry: DecisionSummary) {
         self.with(|known| {
             known.push_back(entry);
             let over = known.len().saturating_sub(REMEMBERED);
@@ -179,7 +179,7 @@ impl Recollection {
     }
 
     /// Adds the decisions from before the last restart at the beginning.
-    pub fn precede(&self, earlier: impl DoubleEndedIterator<Item = Entry>) {
+    pub fn precede(&self, earlier: impl DoubleEndedIterator<Item = DecisionSummary>) {
         self.with(|known| {
             let room = REMEMBERED.saturating_sub(known.len());
             earlier.rev().take(room).for_each(|entry| known.push_front(entry));
@@ -188,7 +188,7 @@ impl Recollection {
 
     /// Returns the latest decisions, oldest first: at most `last`, and none before `since`.
     #[must_use]
-    pub fn tell(&self, last: Option<usize>, since: Option<Timestamp>) -> Vec<Entry> {
+    pub fn tell(&self, last: Option<usize>, since: Option<Timestamp>) -> Vec<DecisionSummary> {
         self.with(|known| {
             let skipped = known.len().saturating_sub(last.unwrap_or(REMEMBERED));
             let asked = known.iter().skip(skipped);
@@ -204,9 +204,9 @@ mod tests {
     const HEADER: &str =
         "{\"matriarch_decisions\":2,\"version\":\"0.1.0\",\"scope\":\"demo\",\"name\":\"n1\"}\n";
 
-    fn entry(second: u32) -> Entry {
+    fn entry(second: u32) -> DecisionSummary {
         let at = format!("2026-11-21T02:00:{second:02}+00:00");
-        Entry { at, quiet: 3, lost: 0, because: "no action".into(), steps: vec![] }
+        DecisionSummary { at, quiet: 3, lost: 0, because: "no action".into(), steps: vec![] }
     }
 
     fn line(second: u32) -> String {
@@ -236,7 +236,7 @@ mod tests {
     fn the_older_file_comes_first() {
         let (dir, _) = file(&format!("{HEADER}{}\n", line(2)));
         std::fs::write(dir.path().join(OLD), format!("{HEADER}{}\n", line(1))).unwrap();
-        let decisions: Vec<Entry> = read(dir.path())
+        let decisions: Vec<DecisionSummary> = read(dir.path())
             .unwrap()
             .into_iter()
             .flat_map(|file| file.decisions)
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_recording_of_this_format_is_refused_in_one_sentence() {
+    fn a_file_of_another_format_is_refused() {
         assert!(matches!(read(Path::new("/nowhere")), Err(RecordingError::Unreadable { .. })));
         let (_dir, path) = file("name: n1\nscope: demo\n");
         assert!(matches!(read(&path), Err(RecordingError::Foreign { .. })));
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_memory_is_bounded_and_tells_the_last_decisions_oldest_first() {
-        let memory = Recollection::default();
+        let memory = RecentDecisions::default();
         memory.add(entry(5));
         memory.precede([entry(1), entry(2)].into_iter());
         assert_eq!(memory.tell(None, None), [entry(1), entry(2), entry(5)]);

@@ -9,12 +9,12 @@ use http::header::{
 use http::{Response, StatusCode};
 use hyper::ext::ReasonPhrase;
 
-use crate::access::Denied;
-use crate::command::{self, Reply};
+use crate::access::AccessDenied;
+use crate::command::{self, CommandReply};
 use crate::json_format::spaced;
 
 /// A complete response in memory.
-pub(crate) type Answer = axum::response::Response;
+pub(crate) type HttpResponse = axum::response::Response;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
@@ -32,7 +32,7 @@ pub(crate) struct ResponseHeaders {
 
 impl ResponseHeaders {
     /// Adds the headers to a response.
-    pub(crate) fn print(&self, answer: &mut Answer) {
+    pub(crate) fn print(&self, answer: &mut HttpResponse) {
         let headers = answer.headers_mut();
         headers.insert(SERVER, self.server.clone());
         for (name, value) in &self.extra {
@@ -41,7 +41,7 @@ impl ResponseHeaders {
     }
 }
 
-fn answer(code: u16, kind: HeaderValue, body: impl Into<Bytes>) -> Answer {
+fn answer(code: u16, kind: HeaderValue, body: impl Into<Bytes>) -> HttpResponse {
     let mut answer = Response::new(Body::from(body.into()));
     *answer.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     answer.headers_mut().insert(CONTENT_TYPE, kind);
@@ -49,28 +49,28 @@ fn answer(code: u16, kind: HeaderValue, body: impl Into<Bytes>) -> Answer {
 }
 
 /// A status code with headers but no body: for HEAD, OPTIONS and some health checks.
-pub(crate) fn bare(code: u16) -> Answer {
+pub(crate) fn bare(code: u16) -> HttpResponse {
     answer(code, JSON, Bytes::new())
 }
 
-pub(crate) fn json(code: u16, body: impl Into<Bytes>) -> Answer {
+pub(crate) fn json(code: u16, body: impl Into<Bytes>) -> HttpResponse {
     answer(code, JSON, body)
 }
 
-pub(crate) fn text(code: u16, text: &'static str) -> Answer {
+pub(crate) fn text(code: u16, text: &'static str) -> HttpResponse {
     answer(code, PLAIN, text)
 }
 
-pub(crate) fn page(page: &'static str) -> Answer {
+pub(crate) fn page(page: &'static str) -> HttpResponse {
     answer(200, PAGE, page)
 }
 
-pub(crate) fn metrics(body: String) -> Answer {
+pub(crate) fn metrics(body: String) -> HttpResponse {
     answer(200, PLAIN, body)
 }
 
 /// An error page. It closes the connection, because the request's body may not have been read.
-pub(crate) fn error(code: u16, message: Option<&str>) -> Answer {
+pub(crate) fn error(code: u16, message: Option<&str>) -> HttpResponse {
     let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let phrase = message.unwrap_or(phrase(status)).to_owned();
     let escaped = phrase.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
@@ -90,14 +90,14 @@ pub(crate) fn error(code: u16, message: Option<&str>) -> Answer {
 }
 
 /// Converts a node's reply. An error without a text becomes an error page.
-impl IntoResponse for Reply {
-    fn into_response(self) -> Answer {
+impl IntoResponse for CommandReply {
+    fn into_response(self) -> HttpResponse {
         let mut answer = match self.body {
-            command::Body::Text(text) if text.is_empty() && self.code >= 400 => {
+            command::ReplyBody::Text(text) if text.is_empty() && self.code >= 400 => {
                 return error(self.code, None);
             }
-            command::Body::Text(text) => answer(self.code, HTML, text),
-            command::Body::Json(value) => json(self.code, spaced(&value)),
+            command::ReplyBody::Text(text) => answer(self.code, HTML, text),
+            command::ReplyBody::Json(value) => json(self.code, spaced(&value)),
         };
         if let Some(lsn) = self.lsn {
             answer.headers_mut().insert(HeaderName::from_static("lsn"), HeaderValue::from(lsn.0));
@@ -110,8 +110,8 @@ impl IntoResponse for Reply {
 }
 
 /// Returns status 403, 429, or 401 with Patroni's realm.
-impl IntoResponse for Denied {
-    fn into_response(self) -> Answer {
+impl IntoResponse for AccessDenied {
+    fn into_response(self) -> HttpResponse {
         match self {
             Self::Address
             | Self::Certificate

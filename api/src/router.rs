@@ -12,19 +12,19 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use http::Method;
 
-use crate::response::{self, Answer};
+use crate::response::{self, HttpResponse};
 use crate::routes::{self, Endpoint, ROUTES, Route};
 use crate::state::ApiState;
 use crate::{access, get, post};
 
-type Node = Arc<ApiState>;
-type Methods = MethodRouter<Node>;
+type RouterState = Arc<ApiState>;
+type Methods = MethodRouter<RouterState>;
 
 /// HEAD and OPTIONS are handled like GET.
 const READING: MethodFilter = MethodFilter::GET.or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
 
 /// Creates the router of a node.
-pub(crate) fn router(node: &Node) -> Router {
+pub(crate) fn router(node: &RouterState) -> Router {
     let mut paths: BTreeMap<&str, Methods> = BTreeMap::new();
     for route in ROUTES {
         let methods = paths.remove(route.path).unwrap_or_else(|| any(generic));
@@ -35,7 +35,7 @@ pub(crate) fn router(node: &Node) -> Router {
 }
 
 /// Creates the handler of a route, with an access check if it is protected.
-fn methods_of(route: &Route, node: &Node) -> Methods {
+fn methods_of(route: &Route, node: &RouterState) -> Methods {
     let filter = match route.method {
         Method::POST => MethodFilter::POST,
         Method::PUT => MethodFilter::PUT,
@@ -93,7 +93,7 @@ fn function(endpoint: Endpoint, filter: MethodFilter) -> Methods {
 
 /// Handles all other paths, as in Patroni: the first part of the path selects the endpoint.
 /// Otherwise GET is a health check, and other methods are not supported.
-async fn generic(State(node): State<Node>, request: Request) -> Answer {
+async fn generic(State(node): State<RouterState>, request: Request) -> HttpResponse {
     let (method, path) = (request.method(), request.uri().path());
     let methods = match *method {
         Method::GET | Method::HEAD | Method::OPTIONS => match routes::acting(&Method::GET, path) {
@@ -110,13 +110,13 @@ async fn generic(State(node): State<Node>, request: Request) -> Answer {
 
 /// Runs for every response: counts it, removes the body for OPTIONS, and adds the configured
 /// headers.
-async fn finish(State(node): State<Node>, request: Request, next: Next) -> Answer {
+async fn finish(State(node): State<RouterState>, request: Request, next: Next) -> HttpResponse {
     node.requests.fetch_add(1, Ordering::Relaxed);
     let bare = *request.method() == Method::OPTIONS;
     let mut answer = next.run(request).await;
     if bare {
         answer = response::bare(answer.status().as_u16());
     }
-    node.policy.load().letterhead.print(&mut answer);
+    node.policy.load().response_headers.print(&mut answer);
     answer
 }

@@ -6,11 +6,11 @@ use serde_json::{Map, Value, json};
 use crate::routes::Endpoint;
 
 /// A field: its name, its type and one sentence. A name with `?` may be missing.
-type Field = (&'static str, &'static str, &'static str);
+type SchemaField = (&'static str, &'static str, &'static str);
 
 /// What an endpoint reads and returns. `""` is an empty body.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bodies {
+pub(crate) struct EndpointBodies {
     /// The type of the request.
     pub(crate) request: &'static str,
     /// The type of the answer, or `text`.
@@ -18,11 +18,11 @@ pub(crate) struct Bodies {
     /// True if an answer with an error code has the same type.
     pub(crate) also_errors: bool,
     /// Parameters after the `?` in the URL.
-    pub(crate) query: &'static [Field],
+    pub(crate) query: &'static [SchemaField],
 }
 
 /// Returns the types of an endpoint.
-pub(crate) fn bodies(endpoint: Endpoint, path: &str) -> Bodies {
+pub(crate) fn bodies(endpoint: Endpoint, path: &str) -> EndpointBodies {
     let (request, answer) = match endpoint {
         Endpoint::Health => ("", "Node"),
         Endpoint::Patroni => ("", "Node"),
@@ -59,7 +59,7 @@ pub(crate) fn bodies(endpoint: Endpoint, path: &str) -> Bodies {
         | Endpoint::Sigterm
         | Endpoint::LeaveRunning => ("", "text"),
     };
-    let query: &[Field] = match (endpoint, path) {
+    let query: &[SchemaField] = match (endpoint, path) {
         (Endpoint::Why, _) => &[
             ("last", "integer", "Also return this number of earlier decisions."),
             ("since", "string", "Also return the decisions since this time, in ISO 8601 with a time zone."),
@@ -75,11 +75,11 @@ pub(crate) fn bodies(endpoint: Endpoint, path: &str) -> Bodies {
         _ => &[],
     };
     let also_errors = matches!(endpoint, Endpoint::Health | Endpoint::Cluster);
-    Bodies { request, answer, also_errors, query }
+    EndpointBodies { request, answer, also_errors, query }
 }
 
 /// The named types, each with one sentence and its fields.
-static TYPES: &[(&str, &str, &[Field])] = &[
+static TYPES: &[(&str, &str, &[SchemaField])] = &[
     (
         "Node",
         "The state of one node. Fields that say yes or no are missing if the answer is no.",
@@ -473,7 +473,7 @@ static TYPES: &[(&str, &str, &[Field])] = &[
     ("Outcome", "The result of an approved action.", &[("outcome", "string", "What was done.")]),
 ];
 
-const QUARANTINE_ENTRY: &[Field] = &[
+const QUARANTINE_ENTRY: &[SchemaField] = &[
     ("entry", "string", "Its name."),
     ("kind", "string", "retired, snapshot, fork, outside, or why it is not complete."),
     ("at", "string|null", "When it was moved there."),
@@ -482,7 +482,7 @@ const QUARANTINE_ENTRY: &[Field] = &[
     ("problem", "string|null", "What is wrong with it."),
 ];
 
-const QUARANTINE_DETAILS: &[Field] = &[
+const QUARANTINE_DETAILS: &[SchemaField] = &[
     ("entry", "string", "Its name."),
     ("kind", "string", "retired, snapshot, fork, outside, or why it is not complete."),
     ("at", "string|null", "When it was moved there."),

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::Router;
-use config::{RestApi, Secret, ServerTokens, User};
-use dcs::{Moment, Seen};
+use config::{RestApiConfig, RestUser, Secret, ServerTokens};
+use dcs::{Moment, WatchedView};
 use http::Request;
 use http::header::{HeaderName, HeaderValue};
 use hyper::body::Incoming;
@@ -27,15 +27,15 @@ use tokio::sync::{Notify, mpsc, watch};
 use tower::Service as _;
 
 use crate::PATRONI_VERSION;
-use crate::access::Access;
-use crate::command::Asked;
-use crate::connection_limit::{Answered, Crowd};
+use crate::access::AccessRules;
+use crate::command::PendingCommand;
+use crate::connection_limit::{Answered, OpenConnections};
 use crate::identity;
 use crate::listen::{is_at, listen};
-use crate::recording::Recollection;
+use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
 use crate::router::router;
-use crate::state::{ApiState, Caller, Policy};
+use crate::state::{ApiPolicy, ApiState, Caller};
 use crate::status::NodeStatus;
 use crate::tls::{self, ServerFiles, TlsError};
 
@@ -50,7 +50,7 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The settings of the server (section `restapi`).
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Settings {
+pub struct ServerSettings {
     /// `host:port`. An empty host or `*` means all addresses.
     pub listen: String,
     /// The TLS files, if a certificate is configured.
@@ -68,14 +68,14 @@ pub struct Settings {
     pub http_extra_headers: BTreeMap<String, String>,
     /// Additional headers of responses over TLS.
     pub https_extra_headers: BTreeMap<String, String>,
-    /// The `Server` header.
+    /// The `RestServer` header.
     pub server_tokens: ServerTokens,
     /// The users with their own login.
-    pub users: Vec<User>,
+    pub users: Vec<RestUser>,
 }
 
-impl From<&RestApi> for Settings {
-    fn from(section: &RestApi) -> Self {
+impl From<&RestApiConfig> for ServerSettings {
+    fn from(section: &RestApiConfig) -> Self {
         let tls = section.certfile.clone().map(|certfile| ServerFiles {
             certfile,
             keyfile: section.keyfile.clone(),
@@ -100,18 +100,18 @@ impl From<&RestApi> for Settings {
 }
 
 /// The sources of the server's answers, and the channel for commands.
-pub struct Inputs {
+pub struct ServerInputs {
     /// The status of the node.
     pub status: watch::Receiver<Arc<NodeStatus>>,
     /// The latest view of the store.
-    pub seen: watch::Receiver<Seen>,
+    pub seen: watch::Receiver<WatchedView>,
     /// The channel for commands to the node.
-    pub node: mpsc::Sender<Asked>,
+    pub node: mpsc::Sender<PendingCommand>,
     /// Notified if a client reads `/patroni` and the status is old. The node then checks PostgreSQL
     /// and updates the status. If `None`, `/patroni` never waits.
     pub look: Option<Arc<Notify>>,
     /// The latest decisions of the node.
-    pub recollection: Recollection,
+    pub recollection: RecentDecisions,
 }
 
 /// Why the server could not start or use new settings.
@@ -148,27 +148,27 @@ pub enum ServerError {
 }
 
 /// A server whose port is open, but which does not answer yet.
-pub struct Server {
+pub struct RestServer {
     listener: Listener,
-    reload: Reload,
+    reload: ServerReload,
     moved: mpsc::UnboundedReceiver<Listener>,
 }
 
 /// Changes the settings of a running server.
 #[derive(Clone)]
-pub struct Reload {
-    respondent: Arc<ApiState>,
+pub struct ServerReload {
+    api_state: Arc<ApiState>,
     tls: Arc<ArcSwapOption<ServerConfig>>,
     listen: Arc<std::sync::Mutex<String>>,
     move_to: mpsc::UnboundedSender<Listener>,
 }
 
-impl Server {
+impl RestServer {
     /// Reads the TLS files and opens the port.
     ///
     /// # Errors
     /// [`ServerError`] with the wrong setting.
-    pub fn bind(settings: &Settings, inputs: Inputs) -> Result<Self, ServerError> {
+    pub fn bind(settings: &ServerSettings, inputs: ServerInputs) -> Result<Self, ServerError> {
         Self::open(settings, inputs, None)
     }
 
@@ -178,20 +178,28 @@ impl Server {
     ///
     /// # Errors
     /// [`ServerError`] with the wrong setting.
-    pub fn resume(settings: &Settings, inputs: Inputs, former: Listener) -> Result<Self, ServerError> {
+    pub fn resume(
+        settings: &ServerSettings,
+        inputs: ServerInputs,
+        former: Listener,
+    ) -> Result<Self, ServerError> {
         Self::open(settings, inputs, Some(former))
     }
 
-    fn open(settings: &Settings, inputs: Inputs, former: Option<Listener>) -> Result<Self, ServerError> {
+    fn open(
+        settings: &ServerSettings,
+        inputs: ServerInputs,
+        former: Option<Listener>,
+    ) -> Result<Self, ServerError> {
         let tls = settings.tls.as_ref().map(tls::server).transpose()?.map(Arc::new);
         let policy = policy(settings)?;
         let former = former.filter(|former| is_at(former, &settings.listen));
         let starting = former.is_some().then(|| Moment::now() + START);
         let listener = former.map_or_else(|| listen(&settings.listen), Ok)?;
-        let respondent = ApiState::new(inputs, policy, starting);
+        let api_state = ApiState::new(inputs, policy, starting);
         let (move_to, moved) = mpsc::unbounded_channel();
-        let reload = Reload {
-            respondent: Arc::new(respondent),
+        let reload = ServerReload {
+            api_state: Arc::new(api_state),
             tls: Arc::new(ArcSwapOption::from(tls)),
             listen: Arc::new(std::sync::Mutex::new(settings.listen.clone())),
             move_to,
@@ -217,7 +225,7 @@ impl Server {
 
     /// Returns a handle to change the settings and read the certificates again.
     #[must_use]
-    pub fn reloader(&self) -> Reload {
+    pub fn reloader(&self) -> ServerReload {
         self.reload.clone()
     }
 
@@ -244,8 +252,8 @@ impl Server {
             tracing::error!("the REST server's socket cannot be watched; restart the daemon");
             return;
         };
-        let router = router(&reload.respondent);
-        let (mut crowd, mut failing) = (Crowd::default(), false);
+        let router = router(&reload.api_state);
+        let (mut open_connections, mut failing) = (OpenConnections::default(), false);
         loop {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
@@ -253,8 +261,8 @@ impl Server {
                         failing = false;
                         let (tls, stop) = (reload.tls.load_full(), shutdown.clone());
                         let answered = Answered::default();
-                        let served = Served { router: router.clone(), answered: answered.clone(), stop };
-                        crowd.admit(connection(socket, peer, tls, served), answered);
+                        let served = ConnectionContext { router: router.clone(), answered: answered.clone(), stop };
+                        open_connections.admit(connection(socket, peer, tls, served), answered);
                     }
                     Err(error) => {
                         // Probably too many open files. Wait, to avoid a fast loop.
@@ -268,23 +276,23 @@ impl Server {
                     Ok(next) => listener = next,
                     Err(error) => tracing::error!("the REST server stays on its old address: {error}"),
                 },
-                true = crowd.ended() => {}
+                true = open_connections.ended() => {}
                 () = stopped(&mut shutdown) => break,
             }
         }
         drop(listener);
-        let rest = async { while crowd.ended().await {} };
+        let rest = async { while open_connections.ended().await {} };
         let _ = tokio::time::timeout(STOP_DEADLINE, rest).await;
     }
 }
 
-impl Reload {
+impl ServerReload {
     /// Applies new settings: certificates, passwords, lists, headers and address. After an error,
     /// the old settings stay valid. Returns a handle of the new port if the address has changed.
     ///
     /// # Errors
     /// [`ServerError`] with the wrong setting.
-    pub fn reload(&self, settings: &Settings) -> Result<Option<OwnedFd>, ServerError> {
+    pub fn reload(&self, settings: &ServerSettings) -> Result<Option<OwnedFd>, ServerError> {
         let tls = settings.tls.as_ref().map(tls::server).transpose()?.map(Arc::new);
         let policy = policy(settings)?;
         let mut current = self.listen.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -295,20 +303,25 @@ impl Reload {
             let _ = self.move_to.send(next);
             current.clone_from(&settings.listen);
         }
-        self.respondent.policy.store(Arc::new(policy));
+        self.api_state.policy.store(Arc::new(policy));
         self.tls.store(tls);
         Ok(opened)
     }
 }
 
 /// What a connection needs to answer requests.
-struct Served {
+struct ConnectionContext {
     router: Router,
     answered: Answered,
     stop: watch::Receiver<bool>,
 }
 
-async fn connection(socket: TcpStream, peer: SocketAddr, tls: Option<Arc<ServerConfig>>, served: Served) {
+async fn connection(
+    socket: TcpStream,
+    peer: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
+    served: ConnectionContext,
+) {
     let _ = socket.set_nodelay(true);
     let _ = rustix::net::sockopt::set_socket_keepalive(&socket, true);
     let Some(tls) = tls else {
@@ -327,11 +340,11 @@ async fn connection(socket: TcpStream, peer: SocketAddr, tls: Option<Arc<ServerC
     }
 }
 
-async fn serve<S>(stream: S, caller: Caller, served: Served)
+async fn serve<S>(stream: S, caller: Caller, served: ConnectionContext)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Served { router, answered, mut stop } = served;
+    let ConnectionContext { router, answered, mut stop } = served;
     let service = service_fn(|mut request: Request<Incoming>| {
         answered.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(caller);
@@ -366,13 +379,13 @@ async fn stopped(flag: &mut watch::Receiver<bool>) {
 ///
 /// # Errors
 /// [`ServerError`] with the wrong setting.
-pub fn examine(settings: &Settings) -> Result<(), ServerError> {
+pub fn examine(settings: &ServerSettings) -> Result<(), ServerError> {
     settings.tls.as_ref().map(tls::server).transpose()?;
     policy(settings).map(drop)
 }
 
-fn policy(settings: &Settings) -> Result<Policy, ServerError> {
-    let access = Access::new(settings);
+fn policy(settings: &ServerSettings) -> Result<ApiPolicy, ServerError> {
+    let access = AccessRules::new(settings);
     let https = settings.https_extra_headers.iter().filter(|_| settings.tls.is_some());
     let mut extra = Vec::new();
     for (name, value) in settings.http_extra_headers.iter().chain(https) {
@@ -386,5 +399,5 @@ fn policy(settings: &Settings) -> Result<Policy, ServerError> {
         ServerTokens::ProductOnly => "Patroni".to_owned(),
     };
     let server = HeaderValue::from_str(&server).map_err(|_| ServerError::Header("Server".to_owned()))?;
-    Ok(Policy { access, letterhead: ResponseHeaders { server, extra } })
+    Ok(ApiPolicy { access, response_headers: ResponseHeaders { server, extra } })
 }

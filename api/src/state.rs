@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::body::Bytes;
-use dcs::{ClusterView, LogLimit, Moment, Seen};
+use dcs::{ClusterView, LogLimit, Moment, WatchedView};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::access::Access;
-use crate::command::{Asked, Command, Reply};
-use crate::guesses::Guesses;
-use crate::recording::Recollection;
+use crate::access::AccessRules;
+use crate::command::{CommandReply, PendingCommand, RestCommand};
+use crate::failed_logins::FailedLogins;
+use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
-use crate::server::Inputs;
-use crate::status::{NodeStatus, PostgresState, Role};
+use crate::server::ServerInputs;
+use crate::status::{NodeStatus, PostgresRole, PostgresState};
 use crate::{cluster_settings, documents, health};
 
 /// How long members that elect a leader wait for a new check of PostgreSQL.
@@ -28,9 +28,9 @@ const ANSWER: Duration = Duration::from_millis(3);
 const FRESH: Duration = Duration::from_millis(20);
 
 /// The settings that can change while the server runs.
-pub(crate) struct Policy {
-    pub(crate) access: Access,
-    pub(crate) letterhead: ResponseHeaders,
+pub(crate) struct ApiPolicy {
+    pub(crate) access: AccessRules,
+    pub(crate) response_headers: ResponseHeaders,
 }
 
 /// The client of a call.
@@ -44,31 +44,31 @@ pub(crate) struct Caller {
 /// The shared state of all REST handlers.
 pub(crate) struct ApiState {
     pub(crate) status: watch::Receiver<Arc<NodeStatus>>,
-    pub(crate) seen: watch::Receiver<Seen>,
-    pub(crate) node: mpsc::Sender<Asked>,
+    pub(crate) seen: watch::Receiver<WatchedView>,
+    pub(crate) node: mpsc::Sender<PendingCommand>,
     pub(crate) look: Option<Arc<Notify>>,
-    pub(crate) recollection: Recollection,
-    pub(crate) policy: ArcSwap<Policy>,
+    pub(crate) recollection: RecentDecisions,
+    pub(crate) policy: ArcSwap<ApiPolicy>,
     pub(crate) requests: AtomicU64,
     pub(crate) hostname: String,
     /// Limits the log messages about refused calls.
     pub(crate) refusals: Mutex<LogLimit>,
     /// The wrong passwords of each client.
-    pub(crate) guesses: Mutex<Guesses>,
-    rendered: ArcSwap<Rendered>,
+    pub(crate) failed_logins: Mutex<FailedLogins>,
+    rendered: ArcSwap<CachedDocument>,
     /// Until then, a failed health check waits: the node has just replaced another daemon.
     starting: Option<Moment>,
 }
 
 /// The last `/patroni` document. It is reused while the status does not change.
-struct Rendered {
+struct CachedDocument {
     status: Arc<NodeStatus>,
     fresh: bool,
     failsafe: bool,
     body: Bytes,
 }
 
-impl Rendered {
+impl CachedDocument {
     fn new(status: Arc<NodeStatus>, now: Moment) -> Self {
         let body = documents::patroni(&status, now).into();
         let (fresh, failsafe) = Self::clockwork(&status, now);
@@ -83,11 +83,11 @@ impl Rendered {
 
 impl ApiState {
     pub(crate) fn new(
-        Inputs { status, seen, node, look, recollection }: Inputs,
-        policy: Policy,
+        ServerInputs { status, seen, node, look, recollection }: ServerInputs,
+        policy: ApiPolicy,
         starting: Option<Moment>,
     ) -> Self {
-        let rendered = Rendered::new(status.borrow().clone(), Moment::now());
+        let rendered = CachedDocument::new(status.borrow().clone(), Moment::now());
         Self {
             status,
             seen,
@@ -97,7 +97,7 @@ impl ApiState {
             policy: ArcSwap::from_pointee(policy),
             requests: AtomicU64::new(0),
             refusals: Mutex::default(),
-            guesses: Mutex::default(),
+            failed_logins: Mutex::default(),
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             rendered: ArcSwap::from_pointee(rendered),
             starting,
@@ -107,11 +107,11 @@ impl ApiState {
     /// Returns the `/patroni` document. Creates it again only after a change.
     pub(crate) fn document(&self, status: Arc<NodeStatus>, now: Moment) -> Bytes {
         let last = self.rendered.load();
-        let clockwork = Rendered::clockwork(&status, now);
+        let clockwork = CachedDocument::clockwork(&status, now);
         if Arc::ptr_eq(&last.status, &status) && clockwork == (last.fresh, last.failsafe) {
             return last.body.clone();
         }
-        let rendered = Rendered::new(status, now);
+        let rendered = CachedDocument::new(status, now);
         let body = rendered.body.clone();
         self.rendered.store(Arc::new(rendered));
         body
@@ -154,7 +154,7 @@ impl ApiState {
         let Some(until) = self.starting.filter(|until| Moment::now() < *until) else { return };
         let mut status = self.status.clone();
         let succeeded = status.wait_for(|status| {
-            let follows = status.role == Role::Replica && status.state == PostgresState::Running;
+            let follows = status.role == PostgresRole::Replica && status.state == PostgresState::Running;
             follows || succeeds(status)
         });
         let _ = tokio::time::timeout(Moment::now().until(until), succeeded).await;
@@ -171,17 +171,20 @@ impl ApiState {
 
     /// Sends a command to the node and waits for its reply. Returns the error if the request was
     /// invalid.
-    pub(crate) async fn carry_out(&self, command: Result<Command, Reply>) -> Reply {
+    pub(crate) async fn carry_out(&self, command: Result<RestCommand, CommandReply>) -> CommandReply {
         let (answer, answered) = oneshot::channel();
         let command = match command {
             Ok(command) => command,
             Err(refusal) => return refusal,
         };
-        if self.node.try_send(Asked { command, answer }).is_err() {
-            return Reply::text(503, "the node is stopping, or too many requests wait for it; try again");
+        if self.node.try_send(PendingCommand { command, answer }).is_err() {
+            return CommandReply::text(
+                503,
+                "the node is stopping, or too many requests wait for it; try again",
+            );
         }
         answered.await.unwrap_or_else(|_| {
-            Reply::text(503, "the node gave no answer; look at the cluster before asking again")
+            CommandReply::text(503, "the node gave no answer; look at the cluster before asking again")
         })
     }
 }

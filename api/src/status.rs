@@ -11,7 +11,7 @@ use dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::backups::Backups;
+use crate::backups::BackupCatalog;
 use crate::statistics::Statistics;
 
 /// The state of the local PostgreSQL server, in Patroni's words.
@@ -107,7 +107,7 @@ impl fmt::Display for PostgresState {
 
 /// The role of the local PostgreSQL server, in Patroni's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Role {
+pub enum PostgresRole {
     /// Accepts writes.
     Primary,
     /// Was asked to promote, but has not finished recovery.
@@ -122,7 +122,7 @@ pub enum Role {
     Uninitialized,
 }
 
-impl Role {
+impl PostgresRole {
     /// Returns Patroni's text.
     #[must_use]
     pub fn text(self) -> &'static str {
@@ -137,7 +137,7 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for PostgresRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text())
     }
@@ -155,11 +155,11 @@ pub struct NodeStatus {
     /// The state of Postgres.
     pub state: PostgresState,
     /// The role of PostgreSQL.
-    pub role: Role,
+    pub role: PostgresRole,
     /// The results of the last queries; `None` while PostgreSQL does not answer.
-    pub server: Option<Server>,
+    pub server: Option<ServerInfo>,
     /// The leader lease, if this node holds it.
-    pub lease: Option<HeldLease>,
+    pub lease: Option<LeaseStatus>,
     /// True if PostgreSQL accepted writes at the last check.
     pub writable: bool,
     /// The system identifier, if it is known.
@@ -209,9 +209,9 @@ pub struct NodeStatus {
     /// When the last run of the main loop ended.
     pub last_cycle: Moment,
     /// The last decision, and why each member cannot become leader.
-    pub why: Why,
+    pub why: LastDecision,
     /// The state of the fencer process.
-    pub guard: Guard,
+    pub guard: FencerStatus,
     /// True if the store is full. Leases can be renewed, but failover is impossible.
     pub store_full: bool,
     /// Voters of the embedded store that have been silent for a minute, if this node leads the store.
@@ -232,14 +232,14 @@ pub struct NodeStatus {
     /// Why the last copy failed; empty if it succeeded.
     pub copy_failed: String,
     /// Unknown clients that used a member's name for replication.
-    pub strangers: Strangers,
+    pub strangers: ForeignWalSenders,
     /// Logical slots whose clients could continue if this node became leader. `None` on a standby
     /// that does not get slots.
     pub logical_slots: Option<Vec<String>>,
     /// Actions that have failed for more than a minute, oldest first.
     pub retrying: Vec<Retrying>,
     /// The backups. Only the leader knows them.
-    pub backups: Arc<Backups>,
+    pub backups: Arc<BackupCatalog>,
     /// True if the daemon has started and the store has not answered yet. The node then knows too
     /// little for elections.
     pub waits_for_store: bool,
@@ -272,7 +272,7 @@ impl NodeStatus {
             name,
             looked: Moment::default(),
             state: PostgresState::Unknown,
-            role: Role::Uninitialized,
+            role: PostgresRole::Uninitialized,
             server: None,
             lease: None,
             writable: false,
@@ -298,8 +298,8 @@ impl NodeStatus {
             silent_leader_epoch: Epoch(0),
             maximum_lag: 1_048_576,
             last_cycle: Moment::default(),
-            why: Why::default(),
-            guard: Guard::default(),
+            why: LastDecision::default(),
+            guard: FencerStatus::default(),
             store_full: false,
             silent_voters: 0,
             no_room: false,
@@ -309,7 +309,7 @@ impl NodeStatus {
             untested: String::new(),
             copying: String::new(),
             copy_failed: String::new(),
-            strangers: Strangers::default(),
+            strangers: ForeignWalSenders::default(),
             logical_slots: None,
             retrying: Vec::new(),
             backups: Arc::default(),
@@ -322,7 +322,7 @@ impl NodeStatus {
 /// Replication connections that used a member's name but not its slot. They were closed. Before
 /// that, PostgreSQL may have counted their acknowledgements as those of the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Strangers {
+pub struct ForeignWalSenders {
     /// Number of these connections since the daemon started.
     pub ended: u64,
     /// Duration of the last one.
@@ -333,7 +333,7 @@ pub struct Strangers {
 
 /// The state of the fencer. This process kills PostgreSQL when the leader lease ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Guard {
+pub struct FencerStatus {
     /// True if the fencer is running.
     pub running: bool,
     /// True if it will kill PostgreSQL at the end of the lease.
@@ -345,7 +345,7 @@ pub struct Guard {
     /// How often it has killed PostgreSQL since it started.
     pub kills: u64,
     /// The last kill, also by an earlier fencer process.
-    pub last: Option<Kill>,
+    pub last: Option<FencerKill>,
     /// The timeout of the kernel's watchdog, while it is active. Without a ping in this time, the
     /// host restarts.
     pub watchdog: Option<Duration>,
@@ -355,7 +355,7 @@ pub struct Guard {
 
 /// A record of PostgreSQL being killed at the end of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Kill {
+pub struct FencerKill {
     /// The Unix time in seconds.
     pub at: u64,
     /// The number of processes.
@@ -369,7 +369,7 @@ pub struct Kill {
 
 /// The leader lease of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HeldLease {
+pub struct LeaseStatus {
     /// The epoch.
     pub epoch: Epoch,
     /// After this time, the node must not report that it is the leader.
@@ -378,7 +378,7 @@ pub struct HeldLease {
 
 /// The results of queries on the running server.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Server {
+pub struct ServerInfo {
     /// Start time of the server as `2026-11-20 07:00:39.805522+00:00`.
     pub started: String,
     /// Start time of the server as Unix time in seconds.
@@ -388,16 +388,16 @@ pub struct Server {
     /// The current timeline.
     pub timeline: Option<Timeline>,
     /// The WAL position.
-    pub position: Position,
+    pub position: WalPosition,
     /// `streaming`, `in archive recovery`, or absent.
     pub replication_state: Option<String>,
     /// Its WAL senders.
-    pub senders: Vec<Sender>,
+    pub senders: Vec<ReplicationRow>,
 }
 
 /// The WAL position of a server.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Position {
+pub enum WalPosition {
     /// A primary's current write position.
     Primary(Lsn),
     /// A standby's positions.
@@ -417,7 +417,7 @@ pub enum Position {
 
 /// A row of `pg_stat_replication`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sender {
+pub struct ReplicationRow {
     /// The user.
     pub usename: String,
     /// `application_name`: the member's name.
@@ -434,7 +434,7 @@ pub struct Sender {
 
 /// The node's last decision and its reason.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Why {
+pub struct LastDecision {
     /// When the reason last changed, as Unix time in seconds.
     pub since: u64,
     /// The reason, as a sentence.

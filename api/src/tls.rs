@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::{Ctl, Secret, VerifyClient};
-use dcs::tls::{Clients, Servers, is_of_first_version};
+use config::{CtlSection, Secret, VerifyClient};
+use dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -106,8 +106,8 @@ pub enum VerifyServer {
 }
 
 /// The settings for calls between members: see [`crate::client::ClientSettings::for_peers`].
-impl From<&Ctl> for ClientFiles {
-    fn from(ctl: &Ctl) -> Self {
+impl From<&CtlSection> for ClientFiles {
+    fn from(ctl: &CtlSection) -> Self {
         let verify = if ctl.checks_members { VerifyServer::Chain } else { VerifyServer::Nothing };
         let certfile = ctl.certfile.clone().map(|certfile| (certfile, ctl.keyfile.clone()));
         Self { cacert: ctl.cacert.clone(), certfile, password: ctl.keyfile_password.clone(), verify }
@@ -137,7 +137,7 @@ pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
                 _ => verifier,
             };
             let verifier = verifier.build().map_err(|source| TlsError::Authority { path, source })?;
-            builder.with_client_cert_verifier(Arc::new(Clients { chain: verifier, trusted }))
+            builder.with_client_cert_verifier(Arc::new(ClientVerifier { chain: verifier, trusted }))
         }
     };
     let own = identity(&files.certfile, files.keyfile.as_deref(), files.password.as_ref())?;
@@ -167,7 +167,7 @@ pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
 }
 
 /// Creates the check of server certificates.
-fn believed(files: &ClientFiles) -> Result<Servers, TlsError> {
+fn believed(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
     let path = files.cacert.clone().unwrap_or_default();
     let (roots, trusted) = match (files.verify, &files.cacert) {
         (VerifyServer::Nothing, _) | (VerifyServer::Chain, None) => (None, Vec::new()),
@@ -179,7 +179,12 @@ fn believed(files: &ClientFiles) -> Result<Servers, TlsError> {
     };
     let chain = roots.map(|roots| WebPkiServerVerifier::builder_with_provider(roots, provider()).build());
     let chain = chain.transpose().map_err(|source| TlsError::Authority { path, source })?;
-    Ok(Servers { chain, trusted, is_name_checked: files.verify == VerifyServer::Name, provider: provider() })
+    Ok(ServerVerifier {
+        chain,
+        trusted,
+        is_name_checked: files.verify == VerifyServer::Name,
+        provider: provider(),
+    })
 }
 
 /// Reads a certificate with its key.

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_met_is_named() {
+    fn uncovered_rows_are_named() {
         let mut marks: BTreeMap<&'static str, u64> = ROWS.into_iter().map(|row| (row, 1)).collect();
         assert!(missed(&marks).is_empty());
         marks.remove("F35");

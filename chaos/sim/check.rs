@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{Process, Reason, Step, Task, Unfinished};
+use coordinator::{ProcessState, Reason, Step, Task, Unfinished};
 use dcs::Initialize;
 
 use super::World;
-use super::node::Node;
+use super::node::SimNode;
 use super::steps::only_asks;
 
 /// Maximum number of times that a node may repeat a step within a minute.
@@ -53,7 +53,7 @@ impl World {
         let toxic: Vec<NodeName> = self
             .nodes
             .values()
-            .filter(|node| node.server.process == Process::Postmaster)
+            .filter(|node| node.server.process == ProcessState::Postmaster)
             .filter(|node| node.server.dir.as_ref().is_some_and(|dir| dir.marker == Some(Unfinished::Rewind)))
             .map(|node| node.name.clone())
             .collect();
@@ -67,7 +67,7 @@ impl World {
     fn one_writer(&mut self) {
         // A replaced leader takes writes until it notices, but it can confirm none of them.
         let writes =
-            |node: &&Node| node.server.writable() && !self.replaced.may_run(node.server.epoch, self.now);
+            |node: &&SimNode| node.server.writable() && !self.replaced.may_run(node.server.epoch, self.now);
         if self.nodes.values().filter(writes).count() < 2 {
             self.both_since = None;
             return;
@@ -133,7 +133,7 @@ impl World {
             self.broken(format!("{name} begins {task} without the lease"));
         }
         let node = &self.nodes[name];
-        let (full, runs) = (node.server.dir.is_some(), node.server.process != Process::Gone);
+        let (full, runs) = (node.server.dir.is_some(), node.server.process != ProcessState::Gone);
         let fresh = matches!(task, Task::Initdb | Task::Restore | Task::Clone { .. });
         if fresh && full {
             self.broken(format!("{name} begins {task} over data"));
@@ -161,7 +161,7 @@ impl World {
         }
         let Some(leader) = &self.store.leader else {
             // Only the operator can restore the records, and every node reports this.
-            let waits = |node: &Node| {
+            let waits = |node: &SimNode| {
                 let last = node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref());
                 let toxic = Reason::ToxicData(Unfinished::Rewind);
                 matches!(
@@ -258,6 +258,6 @@ impl World {
 }
 
 /// True if the daemon was told to stop.
-fn ends(node: &Node) -> bool {
+fn ends(node: &SimNode) -> bool {
     node.daemon.as_ref().is_some_and(|daemon| daemon.ending.is_some())
 }

@@ -8,14 +8,14 @@ pub const DAWN: Moment = Moment(1_000_000_000_000);
 
 /// A clock that includes suspend time, like `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Clock {
+pub struct SimClock {
     /// Difference to true time at the start, in nanoseconds.
     pub ahead: i64,
     /// Speed error in parts per million; positive is too fast.
     pub fast: i64,
 }
 
-impl Clock {
+impl SimClock {
     /// Returns the value of this clock at a true time.
     #[must_use]
     pub fn shows(&self, at: Moment) -> Moment {
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn a_clock_shows_what_it_reaches() {
         for (ahead, fast) in [(0, 0), (5_000_000_000, 200), (-3_000_000, -83_333), (77, 100_000)] {
-            let clock = Clock { ahead, fast };
+            let clock = SimClock { ahead, fast };
             for shown in [DAWN.0 + 9_000_000_000, DAWN.0 + 3_600_000_000_123] {
                 let at = clock.reaches(Moment(shown));
                 assert!(clock.shows(at).0 >= shown, "{clock:?} at {shown}");
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_slew_does_not_jump() {
-        let mut clock = Clock { ahead: 9, fast: 100 };
+        let mut clock = SimClock { ahead: 9, fast: 100 };
         let now = Moment(DAWN.0 + 60_000_000_000);
         let before = clock.shows(now);
         clock.slew(now, -50_000);

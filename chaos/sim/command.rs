@@ -78,7 +78,7 @@ fn gist(sentence: &str) -> String {
     sentence.split(' ').filter(is_said).collect()
 }
 
-fn tell(tally: &parallel::Tally) {
+fn tell(tally: &parallel::SimTotals) {
     println!(
         "{} lives, each played twice with the same result: {:.1} cluster-hours under faults and load, {:.0} in each minute of one core",
         tally.lives,

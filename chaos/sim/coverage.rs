@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
-use coordinator::{Decision, Job, Observation, Process, Reason, StopMode, Task};
+use coordinator::{Decision, Job, Observation, ProcessState, Reason, StopMode, Task};
 use dcs::Moment;
 
 use super::World;
@@ -78,7 +78,7 @@ impl World {
             (daemon.held.is_some(), server.writable(), server.promotes.is_some());
         let compares =
             matches!(daemon.last, Some(Reason::AskOthers | Reason::BestCandidate | Reason::WaitForMembers));
-        let down = server.process == Process::Gone;
+        let down = server.process == ProcessState::Gone;
         let source = self.nodes.values().any(|other| {
             let job = other.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());
             job.is_some_and(|(job, _)| matches!(&job.task, Task::Rewind { from } if from == name))
@@ -137,14 +137,14 @@ impl World {
             return;
         }
         let was_primary = node.server.dir.as_ref().is_some_and(|dir| !dir.signal);
-        let down = node.server.process == Process::Gone;
+        let down = node.server.process == ProcessState::Gone;
         if was_primary && down {
             self.hit("F13");
         }
         if node.server.writable() && self.leads(name) {
             self.hit("F26");
         }
-        let empty = |node: &super::node::Node| node.server.dir.is_none();
+        let empty = |node: &super::node::SimNode| node.server.dir.is_none();
         if self.nodes.values().all(empty) && matches!(self.store.initialize, dcs::Initialize::Done(_)) {
             self.hit("F145");
         }

@@ -1,7 +1,7 @@
 //! Simulates the checks before a data directory is moved to the quarantine.
 
 use config::NodeName;
-use coordinator::{Consent, Process, RemovalReason, Task, Unfinished};
+use coordinator::{ProcessState, ReinitCheck, RemovalReason, Task, Unfinished};
 
 use super::World;
 
@@ -16,16 +16,20 @@ impl World {
     }
 
     /// Returns the result of the check before the server is stopped.
-    pub(super) fn consent(&self, name: &NodeName) -> Consent {
+    pub(super) fn consent(&self, name: &NodeName) -> ReinitCheck {
         let leader = self.store.leader.as_ref().map(|leader| leader.name.clone());
         if self.nodes[name].refused {
-            return Consent::Refused(AT_RISK.into());
+            return ReinitCheck::Refused(AT_RISK.into());
         }
         let proves = leader.is_some_and(|leader| {
             let server = self.nodes.get(&leader).map(|node| &node.server);
             self.linked(name, &leader) && server.is_some_and(|server| server.writable() && server.answers())
         });
-        if proves { Consent::Given } else { Consent::Refused("the leader does not answer SQL".into()) }
+        if proves {
+            ReinitCheck::Given
+        } else {
+            ReinitCheck::Refused("the leader does not answer SQL".into())
+        }
     }
 
     /// Removes a data directory if the proofs allow it.
@@ -35,7 +39,7 @@ impl World {
         grounds: RemovalReason,
         leader: Option<&NodeName>,
     ) -> Result<(), String> {
-        if self.nodes[name].server.process != Process::Gone {
+        if self.nodes[name].server.process != ProcessState::Gone {
             return Err("refused: processes of the instance are left".into());
         }
         if self.nodes[name].server.unreadable {

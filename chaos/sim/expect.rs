@@ -1,9 +1,9 @@
 //! Checks the expectations of a script.
 
-use coordinator::Process;
+use coordinator::ProcessState;
 
 use super::World;
-use super::verbs::{Done, known};
+use super::script_commands::{CommandResult, known};
 
 impl World {
     /// True if the leader has every acknowledged write.
@@ -15,7 +15,7 @@ impl World {
 
     /// Checks one expectation, such as `expect leader n2`, `expect streaming n1` or `expect nothing
     /// lost`.
-    pub(super) fn expect(&mut self, what: &[&str]) -> Done {
+    pub(super) fn expect(&mut self, what: &[&str]) -> CommandResult {
         let leader = self.store.leader.as_ref().map(|leader| leader.name.to_string());
         let met = match what {
             ["leader", name] => {
@@ -40,8 +40,8 @@ impl World {
                     "primary" => node.server.writable(),
                     "open" => node.server.writable() && !node.server.closed,
                     "closed" => node.server.writable() && node.server.closed,
-                    "stopped" => node.server.process == Process::Gone,
-                    "standby" => node.server.process == Process::Postmaster && !node.server.primary,
+                    "stopped" => node.server.process == ProcessState::Gone,
+                    "standby" => node.server.process == ProcessState::Postmaster && !node.server.primary,
                     "exited" => node.exited.is_some(),
                     "data" => node.server.dir.is_some(),
                     _ => return Err("unknown expectation".into()),

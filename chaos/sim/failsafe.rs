@@ -7,18 +7,20 @@ use std::time::Duration;
 
 use config::NodeName;
 use coordinator::HeldLease;
-use coordinator::{FailsafeAnswer, FailsafeReply, MemberPromise, OwnPromise, Voters, forbids_leading};
+use coordinator::{
+    FailsafeAnswer, FailsafeReply, FailsafeVoters, MemberPromise, OwnPromise, forbids_leading,
+};
 use dcs::{Epoch, Moment};
 
-use super::injected::Fault;
+use super::injected::InjectedBug;
 use super::lease_thread::authority;
-use super::network::Kind;
-use super::node::Daemon;
+use super::network::Traffic;
+use super::node::SimDaemon;
 use super::{ANSWER, PATIENCE, World};
 
 /// A question from a leader or a candidate to a member, and the time of the answer.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct SimFailsafeRequest {
     pub due: Moment,
     pub who: NodeName,
     pub given: MemberPromise,
@@ -29,9 +31,9 @@ pub struct Question {
 /// A vote is valid for this many times `ttl`, as in the daemon.
 const VOTE_TTLS: u32 = 4;
 
-impl Daemon {
+impl SimDaemon {
     /// Returns the record that this leader wrote, if the watched view does not show it yet.
-    pub fn unseen(&self) -> Vec<Voters> {
+    pub fn unseen(&self) -> Vec<FailsafeVoters> {
         let written = self.written.iter();
         let unseen =
             written.filter(|(revision, _)| self.view.as_ref().is_none_or(|view| view.revision < *revision));
@@ -62,7 +64,7 @@ impl World {
     }
 
     fn ask_leave(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
-        let heard = name == who || self.passes(Kind::Rest, name, who);
+        let heard = name == who || self.passes(Traffic::Rest, name, who);
         let after = if heard { ANSWER + self.jitter(30) } else { PATIENCE };
         let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].forgetful);
         let daemon = self.daemon(name);
@@ -71,15 +73,15 @@ impl World {
         let answer = daemon.answers(votes).entry(who.clone()).or_insert(none);
         (answer.asked, answer.open) = (local, true);
         let given = MemberPromise { sent: local, forgetful, ..asked };
-        daemon.questions.push(Question { due: now + after, who: who.clone(), given, votes });
+        daemon.questions.push(SimFailsafeRequest { due: now + after, who: who.clone(), given, votes });
     }
 
     /// Handles the answers that are due. Returns true if there were any.
     pub(super) fn leaves_arrive(&mut self, name: &NodeName) -> bool {
         let now = self.now;
-        let due: Vec<Question> =
+        let due: Vec<SimFailsafeRequest> =
             self.daemon(name).questions.extract_if(.., |question| question.due <= now).collect();
-        for Question { who, given, votes, .. } in &due {
+        for SimFailsafeRequest { who, given, votes, .. } in &due {
             let said = match votes {
                 true => self.answer_vote(name, who, given),
                 false => self.answer_leave(name, who, given),
@@ -100,7 +102,7 @@ impl World {
     }
 
     fn answer_leave(&mut self, leader: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
-        let heard = self.passes(Kind::Rest, leader, who) && self.nodes[who].stopped.daemon.is_none();
+        let heard = self.passes(Traffic::Rest, leader, who) && self.nodes[who].stopped.daemon.is_none();
         let (local, asking) = (self.clock(who), self.nodes[leader].timeline());
         let until = local + asked.span;
         let node = self.node(who);
@@ -126,7 +128,7 @@ impl World {
     /// A member votes for a candidate, unless it has promised to let the last leader continue. From
     /// then on, it promises nothing to that leader.
     fn answer_vote(&mut self, candidate: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
-        let passes = candidate == who || self.passes(Kind::Rest, candidate, who);
+        let passes = candidate == who || self.passes(Traffic::Rest, candidate, who);
         let heard = passes && self.nodes[who].stopped.daemon.is_none();
         let (local, planted) = (self.clock(who), self.planted);
         let node = self.node(who);
@@ -138,14 +140,15 @@ impl World {
             return FailsafeReply::Refused("there is a later leader".into());
         }
         let bound = node.promise.as_ref().filter(|own| local < own.until && own.leader != *candidate);
-        let forgets = matches!(planted, Some(Fault::VoteDespitePromise | Fault::PromiseForgotten));
+        let forgets =
+            matches!(planted, Some(InjectedBug::VoteDespitePromise | InjectedBug::PromiseForgotten));
         if let Some(own) = bound.filter(|_| !forgets) {
             return FailsafeReply::Refused(format!("it lets {} go on", own.leader));
         }
         let before = node.vote.filter(|(_, until)| local < *until);
         let vote = (asked.epoch, local + asked.span);
         node.vote = Some(before.map_or(vote, |(over, until)| (over.max(vote.0), until.max(vote.1))));
-        if planted == Some(Fault::VoteForgotten) {
+        if planted == Some(InjectedBug::VoteForgotten) {
             node.vote = None;
         }
         FailsafeReply::Promised
@@ -179,7 +182,7 @@ impl World {
     pub(super) fn give_promises_back(&mut self, name: &NodeName) {
         for other in self.names().iter() {
             let hears = self.nodes[other].daemon.is_some() && self.nodes[other].stopped.daemon.is_none();
-            if hears && self.passes(Kind::Rest, name, other) {
+            if hears && self.passes(Traffic::Rest, name, other) {
                 self.node(other).promise.take_if(|promise| promise.leader == *name);
             }
         }
@@ -221,7 +224,7 @@ impl World {
             (self.store.failsafe, self.store.voters) = (Some(wanted), voters);
             let revision = self.store.commit();
             self.store.failsafe_at = revision;
-            let written = Voters::of(&self.store.view());
+            let written = FailsafeVoters::of(&self.store.view());
             self.daemon(name).written = written.map(|voters| (revision, voters));
         }
     }
@@ -242,7 +245,7 @@ impl World {
 
     /// Applies an injected fault that forgets a promise.
     pub(super) fn break_promise(&self, seen: &mut coordinator::Observation) {
-        if self.planted == Some(Fault::PromiseForgotten) {
+        if self.planted == Some(InjectedBug::PromiseForgotten) {
             seen.failsafe.promise = None;
         }
     }

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::Process;
+use coordinator::ProcessState;
 use dcs::{Epoch, Initialize, Leader};
 
-use super::injected::Fault;
-use super::network::Kind;
-use super::random::Stream;
+use super::injected::InjectedBug;
+use super::network::Traffic;
+use super::random::RandomPurpose;
 use super::script::{duration, position};
-use super::suspended::Stopped;
-use super::verbs::{Done, known};
+use super::script_commands::{CommandResult, known};
+use super::suspended::SuspendedParts;
 use super::{WATCH, World};
 
 /// Maximum time of an election in the store, in milliseconds.
@@ -20,7 +20,7 @@ const ELECTION: u64 = 2500;
 
 impl World {
     /// Executes a verb for the store or the links. `None` for other verbs.
-    pub(super) fn fault(&mut self, words: &[&str]) -> Option<Done> {
+    pub(super) fn fault(&mut self, words: &[&str]) -> Option<CommandResult> {
         match words {
             ["store", "down"] => self.store.up = false,
             ["store", "up"] => self.store_returns(),
@@ -53,21 +53,21 @@ impl World {
                 }
             }
             ["deafen", from, to] => drop(self.deaf.insert(((*from).to_owned(), (*to).to_owned()))),
-            ["cut-wal", one, other] => return Some(self.cut_kind(Kind::Wal, one, other)),
-            ["cut-rest", one, other] => return Some(self.cut_kind(Kind::Rest, one, other)),
+            ["cut-wal", one, other] => return Some(self.cut_kind(Traffic::Wal, one, other)),
+            ["cut-rest", one, other] => return Some(self.cut_kind(Traffic::Rest, one, other)),
             _ => return None,
         }
         Some(Ok(()))
     }
 
-    fn overwrite(&mut self, name: &str) -> Done {
+    fn overwrite(&mut self, name: &str) -> CommandResult {
         let (name, revision) = (known(self, name)?, self.store.commit());
         self.excuse(self.store.longest());
         self.store.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
         Ok(())
     }
 
-    fn cut_kind(&mut self, kind: Kind, one: &str, other: &str) -> Done {
+    fn cut_kind(&mut self, kind: Traffic, one: &str, other: &str) -> CommandResult {
         let (one, other) = (known(self, one)?, known(self, other)?);
         let (first, second) = if one < other { (one, other) } else { (other, one) };
         self.kinds.insert((kind, first, second));
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Executes a verb for one node. `None` for other verbs.
-    pub(super) fn fault_on(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> Option<Done> {
+    pub(super) fn fault_on(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> Option<CommandResult> {
         let now = self.now;
         let local = self.clock(name);
         if self.nodes[name].stopped.host.is_some() && verb != "kill" {
@@ -114,7 +114,7 @@ impl World {
                 let text = names.join(" ");
                 let server = &mut self.node(name).server;
                 if server.writable() {
-                    (server.names, server.by_hand) = (super::standby_names::List::new(text), true);
+                    (server.names, server.by_hand) = (super::standby_names::SimStandbyNames::new(text), true);
                     self.hit("F132");
                 }
             }
@@ -138,8 +138,8 @@ impl World {
                     fails.extend(std::iter::repeat_n(job.to_owned(), times));
                 }
                 let server = &mut self.node(name).server;
-                if server.process == Process::Postmaster {
-                    server.crash(Process::Gone);
+                if server.process == ProcessState::Postmaster {
+                    server.crash(ProcessState::Gone);
                     server.crashed = Some(local);
                     self.wake(name);
                 }
@@ -157,9 +157,9 @@ impl World {
                 let node = self.node(name);
                 node.daemon_ends();
                 (node.up, node.fencer) = (false, None);
-                node.server.crash(Process::Gone);
-                node.server.process = Process::Gone;
-                node.stopped = Stopped::default();
+                node.server.crash(ProcessState::Gone);
+                node.server.process = ProcessState::Gone;
+                node.stopped = SuspendedParts::default();
             }
             ("kill-daemon", []) => {
                 let node = self.node(name);
@@ -168,7 +168,7 @@ impl World {
             }
             ("kill-postmaster", left) => {
                 let remnants =
-                    if left == ["leaving", "backends"] { Process::Remnants } else { Process::Gone };
+                    if left == ["leaving", "backends"] { ProcessState::Remnants } else { ProcessState::Gone };
                 self.node(name).server.crash(remnants);
                 self.node(name).server.crashed = Some(now);
                 self.wake(name);
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Suspends a host. With `clock_too` its clock stops too, as a hypervisor can do.
-    fn sleep(&mut self, name: &NodeName, span: &str, clock_too: bool) -> Done {
+    fn sleep(&mut self, name: &NodeName, span: &str, clock_too: bool) -> CommandResult {
         let span = duration(span)?;
         let now = self.now;
         if self.nodes[name].stopped.host.is_none() {
@@ -257,7 +257,7 @@ impl World {
         if !self.store.up {
             return;
         }
-        let millis = 300 + self.chances.roll(Stream::Net, ELECTION - 300);
+        let millis = 300 + self.chances.roll(RandomPurpose::Net, ELECTION - 300);
         self.store.up = false;
         self.store.back = Some(self.now + Duration::from_millis(millis));
         self.hit("F71");
@@ -301,8 +301,8 @@ impl World {
         }
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let span = millis * 1000 / 1000u64.saturating_add_signed(self.store.fast);
-        let span = if self.planted == Some(Fault::LeaseEndsEarly) { span / 2 } else { span };
-        Duration::from_millis(span + self.chances.roll(Stream::Clock, 500))
+        let span = if self.planted == Some(InjectedBug::LeaseEndsEarly) { span / 2 } else { span };
+        Duration::from_millis(span + self.chances.roll(RandomPurpose::Clock, 500))
     }
 
     /// The store answers again. No session has expired meanwhile, because a new etcd leader extends
@@ -334,7 +334,7 @@ impl World {
         self.store.voters.clear();
         self.law.forgot = self.law.forgot.max(Some(self.store.claimed.1));
         self.store.claimed = Default::default();
-        self.store.status = dcs::Status::default();
+        self.store.status = dcs::StatusRecord::default();
         self.store.commit();
     }
 }

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{Process, Task};
+use coordinator::{ProcessState, Task};
 use dcs::Moment;
 
 use super::World;
-use super::injected::Fault;
+use super::injected::InjectedBug;
 
 /// How long the daemon may run without a fencer.
 const UNGUARDED: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const FAR: Duration = Duration::from_secs(60);
 
 /// State of a fencer.
 #[derive(Debug, Clone, Default)]
-pub struct Fencer {
+pub struct SimFencer {
     /// The last deadline that it received, as true time.
     pub fires: Option<Moment>,
     /// Since when a signal has stopped it.
@@ -46,7 +46,7 @@ impl World {
 
     /// Sets when the kernel closes the port of Postgres. In pause there is no firewall.
     fn set_firewall(&mut self, name: &NodeName) {
-        let extra = if self.planted == Some(Fault::PortStaysOpen) { FAR } else { Duration::ZERO };
+        let extra = if self.planted == Some(InjectedBug::PortStaysOpen) { FAR } else { Duration::ZERO };
         let node = self.node(name);
         let pause = node.daemon.as_ref().is_none_or(|daemon| daemon.settings.pause);
         if let Some(fencer) = node.fencer.as_ref().filter(|fencer| fencer.stopped.is_none()) {
@@ -78,8 +78,8 @@ impl World {
         }
         fencer.fires = None;
         if !fencer.paused
-            && self.planted != Some(Fault::LeaseForEver)
-            && self.planted != Some(Fault::NoFencer)
+            && self.planted != Some(InjectedBug::LeaseForEver)
+            && self.planted != Some(InjectedBug::NoFencer)
         {
             self.kill_instance(name, "the fencer");
         }
@@ -97,15 +97,15 @@ impl World {
                 )
             });
         let local = self.nodes[name].clock.shows(self.now);
-        if promoting && self.planted == Some(Fault::ProofSkipped) {
+        if promoting && self.planted == Some(InjectedBug::ProofSkipped) {
             return;
         }
         let server = &mut self.node(name).server;
         if promoting {
             server.doomed = Some("it was killed at the hard deadline".to_owned());
         }
-        if (server.writable() || promoting) && server.process != Process::Gone {
-            server.crash(Process::Gone);
+        if (server.writable() || promoting) && server.process != ProcessState::Gone {
+            server.crash(ProcessState::Gone);
             server.crashed = Some(local);
             self.say(name.as_str(), &format!("({who} kills the instance at the hard deadline)"));
         }
@@ -114,7 +114,7 @@ impl World {
     /// Starts a new fencer.
     pub(super) fn new_fencer(&mut self, name: &NodeName) {
         let held = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.held);
-        self.node(name).fencer = Some(Fencer::default());
+        self.node(name).fencer = Some(SimFencer::default());
         if let Some(held) = held {
             let local = self.clock(name);
             self.tell_fencer(name, local, held.hard);
@@ -141,7 +141,7 @@ impl World {
 
     /// Returns why this node must not lead if it has no fencer.
     pub(super) fn withheld_for_want_of_a_fencer(&mut self, name: &NodeName) -> Option<String> {
-        let span = self.unguarded(name).filter(|_| self.planted != Some(Fault::NoFencer))?;
+        let span = self.unguarded(name).filter(|_| self.planted != Some(InjectedBug::NoFencer))?;
         (span >= UNGUARDED).then(|| "there is no fencer".to_owned())
     }
 

@@ -9,18 +9,18 @@ use std::slice::Iter;
 use config::NodeName;
 use dcs::Moment;
 
-use super::node::Node;
+use super::node::SimNode;
 
 /// A host and the time of its next event.
 #[derive(Debug)]
-pub struct Host {
-    node: Node,
-    /// Last result of [`Node::next`]. `None` after a change.
+pub struct ScheduledHost {
+    node: SimNode,
+    /// Last result of [`SimNode::next`]. `None` after a change.
     due: Cell<Option<Option<Moment>>>,
 }
 
-impl Host {
-    fn new(node: Node) -> Self {
+impl ScheduledHost {
+    fn new(node: SimNode) -> Self {
         Self { node, due: Cell::new(None) }
     }
 
@@ -30,7 +30,7 @@ impl Host {
         due
     }
 
-    fn change(&mut self) -> &mut Node {
+    fn change(&mut self) -> &mut SimNode {
         self.due.set(None);
         &mut self.node
     }
@@ -38,14 +38,14 @@ impl Host {
 
 /// The hosts of a simulation.
 #[derive(Debug, Default)]
-pub struct Hosts {
+pub struct SimHosts {
     names: Vec<NodeName>,
-    hosts: Vec<Host>,
+    hosts: Vec<ScheduledHost>,
     /// Index of the last lookup, which is often the next one too.
     last: Cell<usize>,
 }
 
-impl Hosts {
+impl SimHosts {
     fn place(&self, name: &NodeName) -> Option<usize> {
         let same = |known: &NodeName| std::ptr::eq(known.as_str(), name.as_str());
         let last = self.last.get();
@@ -58,24 +58,24 @@ impl Hosts {
     }
 
     /// Adds a host, or replaces the one with the same name.
-    pub fn insert(&mut self, node: Node) {
+    pub fn insert(&mut self, node: SimNode) {
         match self.names.binary_search(&node.name) {
             Ok(at) => {
                 self.names[at] = node.name.clone();
-                self.hosts[at] = Host::new(node);
+                self.hosts[at] = ScheduledHost::new(node);
             }
             Err(at) => {
                 self.names.insert(at, node.name.clone());
-                self.hosts.insert(at, Host::new(node));
+                self.hosts.insert(at, ScheduledHost::new(node));
             }
         }
     }
 
-    pub fn get(&self, name: &NodeName) -> Option<&Node> {
+    pub fn get(&self, name: &NodeName) -> Option<&SimNode> {
         self.place(name).map(|at| &self.hosts[at].node)
     }
 
-    pub fn get_mut(&mut self, name: &NodeName) -> Option<&mut Node> {
+    pub fn get_mut(&mut self, name: &NodeName) -> Option<&mut SimNode> {
         self.place(name).map(|at| self.hosts[at].change())
     }
 
@@ -92,12 +92,12 @@ impl Hosts {
     }
 
     // A named type: its borrow ends with the last use.
-    pub fn values(&self) -> Map<Iter<'_, Host>, fn(&Host) -> &Node> {
+    pub fn values(&self) -> Map<Iter<'_, ScheduledHost>, fn(&ScheduledHost) -> &SimNode> {
         self.hosts.iter().map(|host| &host.node)
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Node> {
-        self.hosts.iter_mut().map(Host::change)
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut SimNode> {
+        self.hosts.iter_mut().map(ScheduledHost::change)
     }
 
     /// Returns the time of the next event on a host.
@@ -107,14 +107,14 @@ impl Hosts {
 
     /// Returns the time of the next event on any host.
     pub fn next(&self) -> Option<Moment> {
-        self.hosts.iter().filter_map(Host::due).min()
+        self.hosts.iter().filter_map(ScheduledHost::due).min()
     }
 }
 
-impl Index<&NodeName> for Hosts {
-    type Output = Node;
+impl Index<&NodeName> for SimHosts {
+    type Output = SimNode;
 
-    fn index(&self, name: &NodeName) -> &Node {
+    fn index(&self, name: &NodeName) -> &SimNode {
         self.get(name).expect("a known node")
     }
 }

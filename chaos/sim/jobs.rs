@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{ControlState, Process, RemovalReason, StopMode, Task, Unfinished};
+use coordinator::{ControlState, ProcessState, RemovalReason, StopMode, Task, Unfinished};
 use dcs::{Epoch, Lsn, SystemId};
 
 use super::World;
 use super::data_dir_checks::AT_RISK;
-use super::injected::Fault;
-use super::random::Stream;
-use super::server::{Branch, Dir, RECOVERY_RATE, Wal};
+use super::injected::InjectedBug;
+use super::random::RandomPurpose;
+use super::server::{RECOVERY_RATE, SimDataDir, Wal, WalBranch};
 
 /// How long a stopping server waits for a standby that does not answer.
 const WAL_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl World {
             Task::Retire { .. } => 20,
             Task::Restart { .. } => 250,
         };
-        Duration::from_millis(millis + self.chances.roll(Stream::Disk, 50))
+        Duration::from_millis(millis + self.chances.roll(RandomPurpose::Disk, 50))
     }
 
     /// Applies the changes at the start of a job.
@@ -91,7 +91,7 @@ impl World {
             }
             Task::Clone { .. } => node.server.vanished = false,
             Task::Initdb => {
-                let marked = Dir { marker: Some(Unfinished::Bootstrap), ..empty(SystemId(0)) };
+                let marked = SimDataDir { marker: Some(Unfinished::Bootstrap), ..empty(SystemId(0)) };
                 node.server.dir = Some(marked);
             }
             Task::Promote { .. } | Task::FirstStart { .. } | Task::RestartInPlace { .. } => {
@@ -125,7 +125,7 @@ impl World {
                 self.begins_anew(name);
                 self.mints += 1;
                 let id = SystemId(7000 + self.mints);
-                let dir = Dir { marker: Some(Unfinished::Bootstrap), ..empty(id) };
+                let dir = SimDataDir { marker: Some(Unfinished::Bootstrap), ..empty(id) };
                 self.node(name).server.dir = Some(dir);
             }
             Task::FirstStart { epoch } => return self.first_start(name, *epoch),
@@ -136,14 +136,14 @@ impl World {
             }
             Task::Promote { .. } => return self.promoted(name),
             Task::Stop(StopMode::Immediate) => {
-                self.node(name).server.crash(Process::Gone);
-                self.node(name).server.process = Process::Gone;
+                self.node(name).server.crash(ProcessState::Gone);
+                self.node(name).server.process = ProcessState::Gone;
             }
             Task::Stop(_) => self.stop_cleanly(name),
             Task::KillRemnants => {
                 let server = &mut self.node(name).server;
-                server.crash(Process::Gone);
-                server.process = Process::Gone;
+                server.crash(ProcessState::Gone);
+                server.process = ProcessState::Gone;
             }
             Task::Checkpoint => {
                 self.node(name).server.damaged = false;
@@ -235,7 +235,7 @@ impl World {
         let local = self.clock(name);
         let server = &mut self.node(name).server;
         if server.torn {
-            server.crash(Process::Gone);
+            server.crash(ProcessState::Gone);
             server.crashed = Some(local);
             server.doomed = Some("it panicked: invalid magic number 0000".into());
             return;
@@ -268,11 +268,11 @@ impl World {
     /// Checks with a transaction that this node still holds the lease, before a server takes
     /// writes.
     fn proof(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {
-        if self.planted == Some(Fault::ProofSkipped) {
+        if self.planted == Some(InjectedBug::ProofSkipped) {
             return Ok(());
         }
         let connected = self.connected(name);
-        if self.unguarded(name).is_some() && self.planted != Some(Fault::NoFencer) {
+        if self.unguarded(name).is_some() && self.planted != Some(InjectedBug::NoFencer) {
             return Err("there is no fencer".into());
         }
         let ours =
@@ -290,7 +290,7 @@ impl World {
     ) -> Result<(), String> {
         let now = self.clock(name);
         let server = &mut self.node(name).server;
-        if server.process != Process::Gone {
+        if server.process != ProcessState::Gone {
             return Err("it runs already".into());
         }
         let Some(dir) = &server.dir else { return Err("there is no data directory".into()) };
@@ -307,14 +307,14 @@ impl World {
 
     /// Stops a server cleanly. A primary first sends all WAL to the streaming standbys.
     fn stop_cleanly(&mut self, name: &NodeName) {
-        if self.nodes[name].server.process == Process::Postmaster
+        if self.nodes[name].server.process == ProcessState::Postmaster
             && self.nodes[name].server.primary
             && let Some(dir) = &mut self.node(name).server.dir
         {
             dir.shutdown_checkpoint();
             self.pump_all();
             let server = &mut self.node(name).server;
-            server.process = Process::Gone;
+            server.process = ProcessState::Gone;
             server.streaming = false;
             server.hung = None;
             server.suspended = false;
@@ -326,7 +326,7 @@ impl World {
         self.node(name).server.stop();
     }
 
-    fn source(&mut self, name: &NodeName, from: &NodeName) -> Result<Dir, String> {
+    fn source(&mut self, name: &NodeName, from: &NodeName) -> Result<SimDataDir, String> {
         if !self.linked(name, from) {
             return Err(format!("{from} cannot be reached"));
         }
@@ -393,7 +393,7 @@ impl World {
 }
 
 /// Returns the data directory that `initdb` creates.
-fn empty(system_id: SystemId) -> Dir {
-    let first = Branch { timeline: 1, mint: system_id.0, from: 0 };
-    Dir::new(system_id, Wal { end: 0x100, branches: Arc::new(vec![first]) }, ControlState::ShutDown)
+fn empty(system_id: SystemId) -> SimDataDir {
+    let first = WalBranch { timeline: 1, mint: system_id.0, from: 0 };
+    SimDataDir::new(system_id, Wal { end: 0x100, branches: Arc::new(vec![first]) }, ControlState::ShutDown)
 }

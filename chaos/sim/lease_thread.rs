@@ -7,7 +7,7 @@ use config::NodeName;
 use coordinator::HeldLease;
 use dcs::{Epoch, Lsn, Moment, Revision};
 
-use super::injected::Fault;
+use super::injected::InjectedBug;
 use super::{WATCH, World};
 
 /// Timeout of one request to the store.
@@ -24,7 +24,7 @@ pub fn authority(ttl: Duration, sent: Moment, epoch: Epoch, revision: Revision) 
 
 /// A renewal in transit.
 #[derive(Debug, Clone)]
-pub struct Flight {
+pub struct RenewalInFlight {
     /// Time before it was sent, on the host's clock.
     sent: Moment,
     /// When it reaches the store. `None` if it was lost or has arrived.
@@ -32,12 +32,12 @@ pub struct Flight {
     /// When the answer arrives or the request times out.
     pub returns: Moment,
     /// The store's answer, once it exists.
-    reply: Option<Reply>,
+    reply: Option<RenewalReply>,
     /// True if the answer is lost.
     lost: bool,
 }
 
-impl Flight {
+impl RenewalInFlight {
     /// Returns the time of its next event.
     pub fn next(&self) -> Moment {
         self.arrives.unwrap_or(self.returns)
@@ -45,7 +45,7 @@ impl Flight {
 }
 
 #[derive(Debug, Clone)]
-struct Reply {
+struct RenewalReply {
     session: Option<i64>,
     ours: bool,
 }
@@ -76,7 +76,7 @@ impl World {
         let calm = daemon.held.is_some() && daemon.reachable;
         daemon.renew_due = now + if calm { pace * 2 } else { pace };
         // If the main loop hangs, the lease must expire.
-        if now.since(self.daemon(name).last_cycle) > ttl && self.planted != Some(Fault::LoopUnwatched) {
+        if now.since(self.daemon(name).last_cycle) > ttl && self.planted != Some(InjectedBug::LoopUnwatched) {
             return;
         }
         let daemon = self.daemon(name);
@@ -85,7 +85,7 @@ impl World {
             daemon.given_up = Some(held.epoch);
             // The lease was not renewed in time. If only the answers are lost, further renewals
             // would block all other members (F57).
-            if self.planted != Some(Fault::RenewsForEver) {
+            if self.planted != Some(InjectedBug::RenewsForEver) {
                 self.forget_session(name, local);
             }
         }
@@ -96,7 +96,7 @@ impl World {
         answered &= back.is_some();
         let (there, back) = (there.unwrap_or_default(), back.unwrap_or_default());
         let whole = heard && answered && there + back < ROUND;
-        let flight = Flight {
+        let flight = RenewalInFlight {
             sent: local,
             arrives: heard.then_some(now + there),
             returns: if whole { now + there + back } else { now + ROUND },
@@ -150,14 +150,14 @@ impl World {
             self.hit("F78");
         }
         if let Some(flight) = &mut self.daemon(name).flight {
-            flight.reply = Some(Reply { session, ours });
+            flight.reply = Some(RenewalReply { session, ours });
         }
     }
 
     /// Handles the answer to a renewal, or its timeout.
-    fn credit(&mut self, name: &NodeName, flight: &Flight) -> bool {
+    fn credit(&mut self, name: &NodeName, flight: &RenewalInFlight) -> bool {
         let (now, local) = (self.now, self.clock(name));
-        let forever = self.planted == Some(Fault::LeaseForEver);
+        let forever = self.planted == Some(InjectedBug::LeaseForEver);
         let daemon = self.daemon(name);
         let ttl = daemon.settings.ttl;
         let Some(reply) = flight.reply.as_ref().filter(|_| !flight.lost) else {
@@ -216,7 +216,7 @@ impl World {
 
     /// Shortens the deadlines before the leader key moves to a session with a shorter `ttl`.
     pub(super) fn bound(&mut self, name: &NodeName, ttl: Duration) {
-        if self.planted == Some(Fault::LongerDeadline) {
+        if self.planted == Some(InjectedBug::LongerDeadline) {
             return;
         }
         let local = self.clock(name);
@@ -231,7 +231,7 @@ impl World {
     /// Kills the Postgres processes at the hard deadline.
     fn deadline(&mut self, name: &NodeName) -> bool {
         let local = self.clock(name);
-        let spared = matches!(self.planted, Some(Fault::LeaseForEver | Fault::NoDeadline));
+        let spared = matches!(self.planted, Some(InjectedBug::LeaseForEver | InjectedBug::NoDeadline));
         let writable = self.nodes[name].server.writable();
         let daemon = self.daemon(name);
         let (paused, ttl) = (daemon.settings.pause, daemon.settings.ttl);
@@ -266,7 +266,7 @@ impl World {
         let published = node.daemon.as_ref().and_then(|daemon| daemon.published.as_ref());
         let there = self.store.members.get(name).map(|(told, _)| told);
         let worth = published.is_none_or(|before| {
-            !node.is_as_published(before) || there.is_none_or(|told| !told.tells_like(before))
+            !node.is_as_published(before) || there.is_none_or(|told| !told.equal_for_other_members(before))
         });
         let daemon = self.daemon(name);
         let leads = daemon.leads(local);

@@ -9,11 +9,12 @@
     reason = "a world that contradicts itself must stop at once: its judgements would be worth nothing"
 )]
 
-mod admission;
 pub mod catalogue;
 mod check;
+mod client_gate;
 mod clock;
 pub mod command;
+mod commit_checks;
 mod coverage;
 mod data_dir_checks;
 mod disks;
@@ -24,7 +25,6 @@ mod fencer;
 mod hosts;
 pub mod injected;
 mod jobs;
-mod law;
 mod lease_thread;
 mod member;
 mod network;
@@ -37,10 +37,11 @@ pub mod reasons;
 mod replication;
 pub mod run;
 pub mod script;
+mod script_commands;
 mod server;
 mod setup;
 pub mod shrink;
-mod silence;
+mod silent_leader;
 mod slots;
 mod standby_names;
 mod steps;
@@ -48,7 +49,6 @@ mod store;
 mod suspended;
 mod synchronous;
 mod target;
-mod verbs;
 
 use std::collections::BTreeSet;
 use std::mem::Discriminant;
@@ -56,16 +56,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{Asked, Outcome, Peer, Reason, Task};
+use coordinator::{JobOutcome, Peer, PeerReply, Reason, Task};
 use dcs::Moment;
 
-use hosts::Hosts;
-use injected::Fault;
-use network::Kind;
-use node::{Daemon, Node};
-use random::{Chances, Stream};
+use hosts::SimHosts;
+use injected::InjectedBug;
+use network::Traffic;
+use node::{SimDaemon, SimNode};
+use random::{RandomPurpose, RandomSequences};
 pub use steps::variant;
-use store::Store;
+use store::SimStore;
 
 /// Delay of a watch event from the store.
 const WATCH: Duration = Duration::from_millis(2);
@@ -82,19 +82,19 @@ const SOON: Duration = Duration::from_millis(3);
 #[derive(Debug, Default)]
 pub struct World {
     pub now: Moment,
-    pub store: Store,
-    pub nodes: Hosts,
+    pub store: SimStore,
+    pub nodes: SimHosts,
     /// Links that are cut in both directions. The store has the name "store".
     pub cuts: BTreeSet<(String, String)>,
     /// Links that are cut in one direction.
     pub deaf: BTreeSet<(String, String)>,
     /// Links between two nodes that are cut for one kind of traffic.
-    pub kinds: BTreeSet<(Kind, NodeName, NodeName)>,
-    pub planted: Option<Fault>,
+    pub kinds: BTreeSet<(Traffic, NodeName, NodeName)>,
+    pub planted: Option<InjectedBug>,
     /// Commits that were acknowledged to clients and must not be lost.
-    pub law: law::Ledger,
+    pub law: commit_checks::AcknowledgedCommits,
     /// Leaders that were replaced before their lease ended.
-    replaced: silence::Replaced,
+    replaced: silent_leader::ReplacedLeaders,
     /// Rows of the fault catalogue that this simulation has covered.
     pub marks: BTreeSet<&'static str>,
     /// Time of the clients' next write.
@@ -121,7 +121,7 @@ pub struct World {
     /// Value of `mints` when the transcript began.
     mints_then: u64,
     requests: u64,
-    pub(crate) chances: Chances,
+    pub(crate) chances: RandomSequences,
     told: u64,
     both_since: Option<Moment>,
 }
@@ -130,15 +130,15 @@ impl World {
     pub fn new(seed: Option<u64>) -> Self {
         Self {
             now: clock::DAWN,
-            store: Store::new(),
+            store: SimStore::new(),
             digest: 0xCBF2_9CE4_8422_2325,
-            chances: Chances::new(seed),
+            chances: RandomSequences::new(seed),
             ..Self::default()
         }
     }
 
     pub(crate) fn jitter(&mut self, millis: u64) -> Duration {
-        Duration::from_millis(self.chances.roll(Stream::Net, millis))
+        Duration::from_millis(self.chances.roll(RandomPurpose::Net, millis))
     }
 
     /// Marks this row of the fault catalogue as covered.
@@ -148,11 +148,11 @@ impl World {
         }
     }
 
-    fn node(&mut self, name: &NodeName) -> &mut Node {
+    fn node(&mut self, name: &NodeName) -> &mut SimNode {
         self.nodes.get_mut(name).expect("a known node")
     }
 
-    fn daemon(&mut self, name: &NodeName) -> &mut Daemon {
+    fn daemon(&mut self, name: &NodeName) -> &mut SimDaemon {
         self.node(name).daemon.as_mut().expect("a running daemon")
     }
 
@@ -289,7 +289,7 @@ impl World {
                 self.say(name.as_str(), &format!("(request {id} is answered: {how})"));
             }
             let at = self.clock(name);
-            self.daemon(name).ended = Some(Outcome { task: job.task, at, failure, kept: None });
+            self.daemon(name).ended = Some(JobOutcome { task: job.task, at, failure, kept: None });
             woken = true;
         }
         if woken || self.daemon(name).wake <= now {
@@ -332,16 +332,18 @@ impl World {
         for who in due {
             let other = &self.nodes[&who];
             let awake = other.daemon.is_some() && other.stopped.daemon.is_none();
-            let heard = self.passes(Kind::Rest, name, &who) && awake;
+            let heard = self.passes(Traffic::Rest, name, &who) && awake;
             let theirs = other.clock.shows(now);
-            let answer = if heard { Asked::Answered(local, other.answer(theirs)) } else { Asked::Nothing };
+            let answer =
+                if heard { PeerReply::Answered(local, other.answer(theirs)) } else { PeerReply::Nothing };
             let daemon = self.daemon(name);
             let asked = daemon.peers.get(&who).map_or(local, |peer| peer.asked);
             Arc::make_mut(&mut daemon.peers).insert(who, Peer { asked, answer });
             woken = true;
         }
         if let Some((_, who, epoch)) = self.daemon(name).history_due.take_if(|(due, ..)| *due <= now) {
-            let read = self.passes(Kind::Wal, name, &who).then(|| self.nodes[&who].lineage(epoch)).flatten();
+            let read =
+                self.passes(Traffic::Wal, name, &who).then(|| self.nodes[&who].lineage(epoch)).flatten();
             if read.is_some() {
                 self.daemon(name).history = read;
             }

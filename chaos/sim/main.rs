@@ -6,11 +6,11 @@ use sim::command::{SimArgs, run};
 /// Simulates clusters with random faults, and checks the promises.
 #[derive(Debug, Parser)]
 #[command(version)]
-struct Cli {
+struct SimCli {
     #[command(flatten)]
     asked: SimArgs,
 }
 
 fn main() -> anyhow::Result<()> {
-    run(&Cli::parse().asked)
+    run(&SimCli::parse().asked)
 }

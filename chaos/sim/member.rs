@@ -6,11 +6,11 @@ use api::peer::PeerAnswer;
 use coordinator::LeaderSilence;
 use dcs::{Epoch, Lsn, Member, Moment};
 
-use super::node::{Daemon, Node, conn_url};
+use super::node::{SimDaemon, SimNode, conn_url};
 
-impl Node {
+impl SimNode {
     fn role(&self) -> &'static str {
-        let standby = |daemon: &Daemon| daemon.held.is_some() && daemon.settings.standby_cluster.is_some();
+        let standby = |daemon: &SimDaemon| daemon.held.is_some() && daemon.settings.standby_cluster.is_some();
         match self.server.writable() {
             true => "primary",
             false if self.daemon.as_ref().is_some_and(standby) => "standby_leader",
@@ -110,7 +110,7 @@ impl Node {
         let Some(daemon) = self.daemon.as_mut().filter(|daemon| !daemon.reachable) else { return };
         let known = daemon.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
         if let Some(called) = &mut daemon.summons {
-            called.outlast(known, now, daemon.settings.ttl);
+            called.extend_during_outage(known, now, daemon.settings.ttl);
         }
     }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use config::NodeName;
 
 use super::World;
-use super::random::Stream;
+use super::random::RandomPurpose;
 
 /// Kind of traffic between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum Traffic {
     /// Replication.
     Wal,
     /// Questions between members through REST.
@@ -19,7 +19,7 @@ pub enum Kind {
 
 /// Result of a write request to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteDelivery {
     /// The request arrives, and the answer too.
     Answered,
     /// The request is lost.
@@ -44,8 +44,8 @@ impl World {
     }
 
     /// True if this kind of traffic passes between two running nodes.
-    pub(crate) fn passes(&self, kind: Kind, one: &NodeName, other: &NodeName) -> bool {
-        let cut = |kind: Kind| {
+    pub(crate) fn passes(&self, kind: Traffic, one: &NodeName, other: &NodeName) -> bool {
+        let cut = |kind: Traffic| {
             if self.kinds.is_empty() {
                 return false;
             }
@@ -61,29 +61,29 @@ impl World {
             return Some(Duration::ZERO);
         }
         let poor = self.nodes[name].poor_line;
-        if poor > 0 && self.chances.roll(Stream::Net, 100) < poor {
+        if poor > 0 && self.chances.roll(RandomPurpose::Net, 100) < poor {
             self.hit("F60");
             return None;
         }
         let slow = self.store.slow;
-        let usual = 1 + self.chances.roll(Stream::Net, 4);
-        Some(Duration::from_millis(usual + self.chances.roll(Stream::Net, slow + 1)))
+        let usual = 1 + self.chances.roll(RandomPurpose::Net, 4);
+        Some(Duration::from_millis(usual + self.chances.roll(RandomPurpose::Net, slow + 1)))
     }
 
     /// Returns the result of a write request from this node to the store.
-    pub(crate) fn fate(&mut self, name: &NodeName) -> Fate {
+    pub(crate) fn fate(&mut self, name: &NodeName) -> WriteDelivery {
         if !self.store.up || !self.hears(name.as_str(), "store") {
-            return Fate::Lost;
+            return WriteDelivery::Lost;
         }
         let there = self.trip(name).is_some();
         let back = self.trip(name).is_some() && self.hears("store", name.as_str());
         match (there, back) {
-            (true, true) => Fate::Answered,
+            (true, true) => WriteDelivery::Answered,
             (true, false) => {
                 self.hit("F02");
-                Fate::Unknown
+                WriteDelivery::Unknown
             }
-            (false, _) => Fate::Lost,
+            (false, _) => WriteDelivery::Lost,
         }
     }
 }

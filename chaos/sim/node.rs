@@ -7,29 +7,30 @@ use std::time::Duration;
 
 use config::{ClusterConfig, NodeName, Tags};
 use coordinator::{
-    Bootstrap, DetachRequest, Disk, HeldLease, Job, Jobs, KnownStore, LeaderHistory, LeaderSilence, Memory,
-    Myself, Observation, Outcome, Peer, Postgres, Process, Reason, Repair, Request, Requests, Running,
-    Standby, SyncWrites, Task, Timelines, Wish,
+    AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, HeldLease, Job, JobOutcome, JobsState,
+    KnownStore, LeaderHistory, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer,
+    Postgres, ProcessState, Reason, RequestedAction, RunningPostgres, Standby, SyncWrites, Task, ThisNode,
+    Timelines,
 };
-use coordinator::{FailsafeAnswer, FailsafeState, OwnPromise, Voters};
+use coordinator::{FailsafeAnswer, FailsafeState, FailsafeVoters, OwnPromise};
 use dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
 
-use super::clock::Clock;
-use super::failsafe::Question;
-use super::fencer::Fencer;
-use super::lease_thread::Flight;
-use super::server::{Dir, Server};
-use super::suspended::Stopped;
+use super::clock::SimClock;
+use super::failsafe::SimFailsafeRequest;
+use super::fencer::SimFencer;
+use super::lease_thread::RenewalInFlight;
+use super::server::{SimDataDir, SimServer};
+use super::suspended::SuspendedParts;
 
 /// A simulated host.
 #[derive(Debug, Clone)]
-pub struct Node {
+pub struct SimNode {
     pub name: NodeName,
     pub up: bool,
-    pub clock: Clock,
+    pub clock: SimClock,
     /// Difference of the wall clock to true time, in seconds.
     pub wall_ahead: i64,
-    pub fencer: Option<Fencer>,
+    pub fencer: Option<SimFencer>,
     /// When the kernel closes the port of Postgres, as true time. The fencer has set this.
     pub port_closes: Option<Moment>,
     /// True for a server of another cluster, which a standby cluster may replicate from. It has no
@@ -37,7 +38,7 @@ pub struct Node {
     pub outside: bool,
     /// True if no fencer can be started here.
     pub unfenceable: bool,
-    pub stopped: Stopped,
+    pub stopped: SuspendedParts,
     /// Percentage of messages to and from the store that are lost.
     pub poor_line: u64,
     /// Delay of WAL on its way to this host.
@@ -46,14 +47,14 @@ pub struct Node {
     pub mishears: bool,
     pub tags: Tags,
     pub withheld: Vec<String>,
-    pub bootstrap: Bootstrap,
-    pub repair: Repair,
+    pub bootstrap: BootstrapPermission,
+    pub repair: AllowedRepairs,
     /// True if the node forgets its failsafe promises when its daemon restarts, as Patroni does.
     pub forgetful: bool,
     /// The backup that its clone methods would restore.
-    pub backup: Option<Dir>,
-    pub server: Server,
-    pub daemon: Option<Daemon>,
+    pub backup: Option<SimDataDir>,
+    pub server: SimServer,
+    pub daemon: Option<SimDaemon>,
     /// Jobs that will fail, by their names in scripts.
     pub fails: Vec<String>,
     /// True if the local copy must not be changed, because only it may have some WAL.
@@ -72,7 +73,7 @@ pub struct Node {
 
 /// A running daemon.
 #[derive(Debug, Clone, Default)]
-pub struct Daemon {
+pub struct SimDaemon {
     pub started: Moment,
     pub memory: Memory,
     pub settings: Arc<ClusterConfig>,
@@ -86,7 +87,7 @@ pub struct Daemon {
     pub released: Option<Epoch>,
     pub sync: SyncWrites,
     pub renew_due: Moment,
-    pub flight: Option<Flight>,
+    pub flight: Option<RenewalInFlight>,
     /// Time of its last cycle.
     pub last_cycle: Moment,
     /// Since when it has had no working fencer.
@@ -98,7 +99,7 @@ pub struct Daemon {
     /// When it last published the position.
     pub told_position: Option<Moment>,
     pub job: Option<(Job, Moment)>,
-    pub ended: Option<Outcome>,
+    pub ended: Option<JobOutcome>,
     pub history: Option<LeaderHistory>,
     pub history_due: Option<(Moment, NodeName, Epoch)>,
     pub peers: Arc<BTreeMap<NodeName, Peer>>,
@@ -110,12 +111,12 @@ pub struct Daemon {
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The record `failsafe` that it wrote last, and the revision of that write. Older views do not
     /// show it.
-    pub written: Option<(Revision, Voters)>,
-    pub questions: Vec<Question>,
+    pub written: Option<(Revision, FailsafeVoters)>,
+    pub questions: Vec<SimFailsafeRequest>,
     /// The epoch and the time until which all members allow it to continue.
     pub leave_ends: Option<(Epoch, Moment)>,
-    pub requests: Vec<Request>,
-    pub ending: Option<Wish>,
+    pub requests: Vec<OperatorRequest>,
+    pub ending: Option<RequestedAction>,
     pub wake: Moment,
     pub published: Option<Member>,
     /// Reason of its last decision.
@@ -124,7 +125,7 @@ pub struct Daemon {
     pub taken: BTreeMap<String, Vec<Moment>>,
 }
 
-impl Daemon {
+impl SimDaemon {
     pub fn new(now: Moment, local: Moment, settings: Arc<ClusterConfig>, memory: Memory) -> Self {
         Self {
             started: local,
@@ -139,11 +140,11 @@ impl Daemon {
     }
 
     /// Returns when this daemon must act again, as true time.
-    fn next(&self, clock: &Clock, stopped: &Stopped) -> Moment {
+    fn next(&self, clock: &SimClock, stopped: &SuspendedParts) -> Moment {
         let never = Moment(u64::MAX);
         let mut at = never;
         if stopped.lease.is_none() {
-            at = self.flight.as_ref().map_or(self.renew_due, Flight::next);
+            at = self.flight.as_ref().map_or(self.renew_due, RenewalInFlight::next);
             if let Some(held) = &self.held {
                 at = at.min(clock.reaches(held.hard));
             }
@@ -174,25 +175,25 @@ pub fn conn_url(name: &NodeName) -> String {
     format!("postgres://{name}:5432/postgres")
 }
 
-impl Node {
-    pub fn new(name: &str, server: Server) -> Self {
+impl SimNode {
+    pub fn new(name: &str, server: SimServer) -> Self {
         Self {
             name: NodeName::new(name).expect("a name"),
             up: true,
-            clock: Clock::default(),
+            clock: SimClock::default(),
             wall_ahead: 0,
-            fencer: Some(Fencer::default()),
+            fencer: Some(SimFencer::default()),
             port_closes: None,
             outside: false,
             unfenceable: false,
-            stopped: Stopped::default(),
+            stopped: SuspendedParts::default(),
             poor_line: 0,
             far: Duration::ZERO,
             mishears: false,
             tags: Tags::default(),
             withheld: Vec::new(),
-            bootstrap: Bootstrap::Initdb,
-            repair: Repair { rewind: true, after_failed_rewind: false, when_diverged: false },
+            bootstrap: BootstrapPermission::Initdb,
+            repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
             forgetful: false,
             backup: None,
             server,
@@ -240,7 +241,7 @@ impl Node {
         job.is_some_and(|(job, _)| job.task == Task::Checkpoint)
     }
 
-    pub fn running(&self, now: Moment) -> Option<Running> {
+    pub fn running(&self, now: Moment) -> Option<RunningPostgres> {
         let dir = self.server.dir.as_ref().filter(|_| self.server.answers())?;
         let standby = (!self.server.primary).then_some(Standby {
             received: Some(Lsn(dir.wal.end)),
@@ -248,7 +249,7 @@ impl Node {
             streaming: self.server.streaming,
             paused: self.server.replay_paused,
         });
-        Some(Running {
+        Some(RunningPostgres {
             at: now,
             system_id: dir.system_id,
             version: 150_000,
@@ -273,7 +274,7 @@ impl Node {
         });
         Some(Observation {
             now,
-            me: Myself {
+            me: ThisNode {
                 name: self.name.clone(),
                 tags: self.tags.clone(),
                 withheld: self.withheld.clone(),
@@ -282,7 +283,7 @@ impl Node {
                 restores: self.backup.is_some(),
             },
             settings: daemon.settings.clone(),
-            store: coordinator::Store {
+            store: coordinator::StoreState {
                 view: daemon.view.clone(),
                 reachable: daemon.reachable,
                 silent: !daemon.reachable,
@@ -312,11 +313,11 @@ impl Node {
                 down: self.server.down,
                 catch_up_to: self.server.dir.as_ref().and_then(|dir| dir.floor),
             },
-            takeover: self.server.by_people.then(|| coordinator::Takeover {
+            takeover: self.server.by_people.then(|| coordinator::TakeoverState {
                 obstacle: self.server.locked.then(|| "password authentication failed".to_owned()),
             }),
             data: self.server.data(daemon.memory.creates(daemon.ended.as_ref())),
-            disk: Disk {
+            disk: DiskState {
                 deleted: self.server.vanished.then(|| "the data directory".to_owned()),
                 full: self.server.full,
             },
@@ -324,13 +325,13 @@ impl Node {
                 leader: daemon.history.clone(),
                 own: self.server.dir.as_ref().map(|dir| dir.wal.switches()).unwrap_or_default(),
             },
-            jobs: Jobs {
+            jobs: JobsState {
                 running: daemon.job.as_ref().map(|(job, _)| job.clone()),
                 ended: daemon.ended.clone(),
             },
             peers: daemon.peers.clone(),
             silence: daemon.silence.clone(),
-            requests: Requests {
+            requests: OpenRequests {
                 open: daemon.requests.clone(),
                 shutdown: daemon.ending.clone(),
                 detach: daemon.summons.clone(),
@@ -347,8 +348,8 @@ impl Node {
             _ => {}
         }
         match self.server.process {
-            Process::Postmaster if self.server.hung.is_none() => "running",
-            Process::Postmaster => "unknown",
+            ProcessState::Postmaster if self.server.hung.is_none() => "running",
+            ProcessState::Postmaster => "unknown",
             _ if self.server.crashed.is_some() => "crashed",
             _ => "stopped",
         }

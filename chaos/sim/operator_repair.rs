@@ -2,23 +2,23 @@
 //! nodes and names a leader.
 
 use config::NodeName;
-use coordinator::{Consent, Obstacle, Reason, Wish};
+use coordinator::{Obstacle, Reason, ReinitCheck, RequestedAction};
 
 use super::World;
-use super::node::Node;
+use super::node::SimNode;
 
 impl World {
     /// Clones the nodes again that do not follow a leader with an old leader key.
     fn rejoin_held(&mut self) {
-        let held = |node: &&Node| {
+        let held = |node: &&SimNode| {
             matches!(node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref()), Some(Reason::OldKey(_)))
         };
         let held: Vec<NodeName> = self.nodes.values().filter(held).map(|node| node.name.clone()).collect();
         for name in held {
             self.say(">", &format!("people have {name} cloned anew"));
             self.law.losing = true;
-            let (force, from_leader, consent) = (false, false, Consent::Unasked);
-            self.request(&name, Wish::Reinitialize { force, from_leader, entry: None, consent });
+            let (force, from_leader, consent) = (false, false, ReinitCheck::Unasked);
+            self.request(&name, RequestedAction::Reinitialize { force, from_leader, entry: None, consent });
         }
     }
 
@@ -45,7 +45,8 @@ impl World {
             return self.rejoin_held();
         }
         // A node without a daemon is not listed, so it cannot be named.
-        let able = |node: &Node| node.daemon.is_some() && node.server.answers() && node.withheld.is_empty();
+        let able =
+            |node: &SimNode| node.daemon.is_some() && node.server.answers() && node.withheld.is_empty();
         let mut daemons = self.nodes.values().filter_map(|node| node.daemon.as_ref());
         if fails.is_none() && !daemons.any(|daemon| asks(daemon.last.as_ref())) {
             return;
@@ -56,7 +57,7 @@ impl World {
             Some(((dir.wal.timeline(), dir.wal.end), node.name.clone()))
         });
         let Some((_, name)) = most.max() else { return };
-        let outside = |node: &Node| {
+        let outside = |node: &SimNode| {
             let last = node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref());
             matches!(last, Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::SeekVotes { .. }))
         };

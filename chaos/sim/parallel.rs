@@ -10,7 +10,7 @@ use super::{random_script, run};
 
 /// Results of many simulations.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct SimTotals {
     /// Number of simulations.
     pub lives: u64,
     /// Simulated time under faults and load. Each simulation counts once, although it runs twice.
@@ -31,7 +31,7 @@ pub struct Tally {
     pub late: u64,
 }
 
-impl Tally {
+impl SimTotals {
     fn add(&mut self, other: Self) {
         self.lives += other.lives;
         self.lived += other.lived;
@@ -56,10 +56,10 @@ impl Tally {
 /// Runs `seeds` simulations, starting with the seed `first`. Each covers `minutes` simulated
 /// minutes.
 #[must_use]
-pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> Tally {
+pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> SimTotals {
     let next = AtomicU64::new(first);
     let work = || {
-        let mut tally = Tally::default();
+        let mut tally = SimTotals::default();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + seeds {
@@ -84,7 +84,7 @@ pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> Tally {
             Duration::new(worked.tv_sec.unsigned_abs(), u32::try_from(worked.tv_nsec).unwrap_or(0));
         tally
     };
-    let mut all = Tally::default();
+    let mut all = SimTotals::default();
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         for thread in threads {

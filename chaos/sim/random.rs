@@ -3,7 +3,7 @@
 
 /// The purposes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
+pub enum RandomPurpose {
     /// Delays and losses of messages.
     Net,
     /// Duration of jobs.
@@ -17,9 +17,9 @@ pub enum Stream {
 /// One repeatable sequence (the linear congruential generator of Knuth's MMIX; the high bits are
 /// used).
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct RandomSequence(u64);
 
-impl Dice {
+impl RandomSequence {
     /// Returns the sequence with this name for a seed.
     #[must_use]
     pub fn new(seed: u64, name: u64) -> Self {
@@ -44,13 +44,13 @@ impl Dice {
 
 /// All sequences of a simulation. Without a seed nothing is random.
 #[derive(Debug, Default)]
-pub struct Chances(Option<[Dice; 4]>);
+pub struct RandomSequences(Option<[RandomSequence; 4]>);
 
-impl Chances {
+impl RandomSequences {
     /// Creates the sequences for a seed.
     #[must_use]
     pub fn new(seed: Option<u64>) -> Self {
-        Self(seed.map(|seed| [1, 2, 3, 4].map(|name| Dice::new(seed, name))))
+        Self(seed.map(|seed| [1, 2, 3, 4].map(|name| RandomSequence::new(seed, name))))
     }
 
     /// True if there is a seed.
@@ -60,7 +60,7 @@ impl Chances {
     }
 
     /// Returns a number less than `below`; always 0 without a seed.
-    pub fn roll(&mut self, of: Stream, below: u64) -> u64 {
+    pub fn roll(&mut self, of: RandomPurpose, below: u64) -> u64 {
         match &mut self.0 {
             Some(streams) => streams[of as usize].roll(below),
             None => 0,

@@ -2,7 +2,7 @@
 //! faults, so that some scripts contain many faults of one kind (swarm testing).
 
 use super::World;
-use super::random::Dice;
+use super::random::RandomSequence;
 use super::script;
 
 /// Names in scripts. Lines for nodes that the cluster does not have are ignored.
@@ -35,7 +35,7 @@ const MODES: [&str; 8] = [
 
 /// Kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Family {
+enum FaultFamily {
     Crashes,
     Stops,
     Sleeps,
@@ -52,21 +52,21 @@ enum Family {
     Commits,
 }
 
-const FAMILIES: [Family; 14] = [
-    Family::Crashes,
-    Family::Stops,
-    Family::Sleeps,
-    Family::Clocks,
-    Family::Links,
-    Family::Lines,
-    Family::Store,
-    Family::Keys,
-    Family::Postgres,
-    Family::Jobs,
-    Family::Operators,
-    Family::Modes,
-    Family::Disks,
-    Family::Commits,
+const FAMILIES: [FaultFamily; 14] = [
+    FaultFamily::Crashes,
+    FaultFamily::Stops,
+    FaultFamily::Sleeps,
+    FaultFamily::Clocks,
+    FaultFamily::Links,
+    FaultFamily::Lines,
+    FaultFamily::Store,
+    FaultFamily::Keys,
+    FaultFamily::Postgres,
+    FaultFamily::Jobs,
+    FaultFamily::Operators,
+    FaultFamily::Modes,
+    FaultFamily::Disks,
+    FaultFamily::Commits,
 ];
 
 /// The leader must be reachable before its key is deleted. Otherwise acknowledged commits are not
@@ -74,11 +74,11 @@ const FAMILIES: [Family; 14] = [
 const HEARS: &str = "heal\nstore up\nwait 4s\n";
 
 /// Returns the script lines for one fault of this kind.
-fn event(kind: Family, dice: &mut Dice) -> String {
+fn event(kind: FaultFamily, dice: &mut RandomSequence) -> String {
     let (node, other) = (dice.pick(&NODES), dice.pick(&["n1", "n2", "n3", "n4", "store"]));
     let roll = dice.roll(12);
     match kind {
-        Family::Crashes => match roll {
+        FaultFamily::Crashes => match roll {
             0..=2 => format!("kill {node}"),
             3..=6 => format!("start {node}"),
             7 => format!("kill-postmaster {node}"),
@@ -87,7 +87,7 @@ fn event(kind: Family, dice: &mut Dice) -> String {
             10 => format!("kill-daemon {node}\nwait 2s\nstart {node}"),
             _ => format!("kill-fencer {node}"),
         },
-        Family::Stops => match roll {
+        FaultFamily::Stops => match roll {
             0..=2 => format!("stop-daemon {node}"),
             3 => format!("stop-lease {node}"),
             4 => format!("stop-loop {node}"),
@@ -95,20 +95,20 @@ fn event(kind: Family, dice: &mut Dice) -> String {
             6 => format!("stop-daemon {node}\nwait {}ms\ncontinue {node}", dice.roll(3000)),
             _ => format!("continue {node}"),
         },
-        Family::Sleeps => match roll {
+        FaultFamily::Sleeps => match roll {
             0..=3 => format!("sleep {node} {}ms", dice.roll(2500)),
             4..=9 => format!("sleep {node} {}s", 1 + dice.roll(90)),
             _ => format!("halt {node} {}s", 1 + dice.roll(60)),
         },
-        Family::Clocks => match roll {
+        FaultFamily::Clocks => match roll {
             0..=3 => {
                 format!("slew {node} {}{}", if dice.roll(2) == 0 { "-" } else { "" }, dice.roll(100_001))
             }
             4..=6 => format!("wall {node} {}{}", if dice.roll(2) == 0 { "-" } else { "" }, dice.roll(3600)),
             _ => format!("slew {node} {}", dice.roll(200)),
         },
-        Family::Links => links(roll, node, other, dice),
-        Family::Lines => match roll {
+        FaultFamily::Links => links(roll, node, other, dice),
+        FaultFamily::Lines => match roll {
             0..=2 => format!("loses {node} {}", dice.roll(40)),
             3 => format!("loses {node} 0"),
             4 => format!("far {node} {}s", dice.roll(20)),
@@ -119,7 +119,7 @@ fn event(kind: Family, dice: &mut Dice) -> String {
             9 => format!("store watches-lag {}s", dice.roll(30)),
             _ => "store watches-lag 0s".to_owned(),
         },
-        Family::Store => match roll {
+        FaultFamily::Store => match roll {
             0..=2 => "store leader-dies".to_owned(),
             3 => "store down".to_owned(),
             4..=6 => "store up".to_owned(),
@@ -128,7 +128,7 @@ fn event(kind: Family, dice: &mut Dice) -> String {
             9 => format!("store down\nwait {}s\nstore up", 60 + dice.roll(60)),
             _ => format!("{HEARS}store jumps {}s", 1 + dice.roll(10)),
         },
-        Family::Keys => match roll {
+        FaultFamily::Keys => match roll {
             0..=2 => format!("{HEARS}delete-leader-key"),
             3..=5 => format!("{HEARS}revoke {node}"),
             6 => format!("{HEARS}store leader-dies\nrevoke {node}"),
@@ -138,28 +138,28 @@ fn event(kind: Family, dice: &mut Dice) -> String {
             10 => backup(dice),
             _ => format!("forget-member {node}"),
         },
-        Family::Postgres => postgres(roll, node, other, dice),
-        Family::Jobs => match roll {
+        FaultFamily::Postgres => postgres(roll, node, other, dice),
+        FaultFamily::Jobs => match roll {
             // Do not delay immediate stops: the hard deadline handles these.
             0..=4 => format!("slow {node} {} {}s", dice.pick(&JOBS[..8]), 1 + dice.roll(20)),
             5 => format!("crash-on-start {node} {}", 1 + dice.roll(4)),
             _ => format!("fail {node} {}", dice.pick(&JOBS)),
         },
-        Family::Operators => operators(roll, node, dice),
-        Family::Modes => match roll {
+        FaultFamily::Operators => operators(roll, node, dice),
+        FaultFamily::Modes => match roll {
             0 => format!(
                 "withhold {node} a setting that does not work here\nwait {}s\nwithhold {node}",
                 dice.roll(30)
             ),
             _ => format!("set {}", dice.pick(&MODES)),
         },
-        Family::Disks => disks(roll, node, dice),
-        Family::Commits => commits(roll, node, other, dice),
+        FaultFamily::Disks => disks(roll, node, dice),
+        FaultFamily::Commits => commits(roll, node, other, dice),
     }
 }
 
 /// Restores a backup of the store. In half of the cases another member was promoted since.
-fn backup(dice: &mut Dice) -> String {
+fn backup(dice: &mut RandomSequence) -> String {
     if dice.roll(2) == 0 {
         return format!("{HEARS}store restored");
     }
@@ -168,7 +168,7 @@ fn backup(dice: &mut Dice) -> String {
 }
 
 /// Returns faults of disks: interrupted rewinds, restored copies, unreadable or incomplete data.
-fn disks(roll: u64, node: &str, dice: &mut Dice) -> String {
+fn disks(roll: u64, node: &str, dice: &mut RandomSequence) -> String {
     match roll {
         0..=2 => rewind_and("kill @rewind", dice),
         3 => rewind_and("kill-daemon @rewind", dice),
@@ -195,7 +195,7 @@ fn disks(roll: u64, node: &str, dice: &mut Dice) -> String {
 const ALL_START: &str = "start n1\nstart n2\nstart n3\nstart n4";
 
 /// Rewinds an old leader slowly, and runs `what` during the rewind.
-fn rewind_and(what: &str, dice: &mut Dice) -> String {
+fn rewind_and(what: &str, dice: &mut RandomSequence) -> String {
     let slow: String = NODES.iter().map(|node| format!("slow {node} rewind 6s\n")).collect();
     let (later, away) = (dice.roll(5000), dice.roll(20));
     format!(
@@ -205,7 +205,7 @@ fn rewind_and(what: &str, dice: &mut Dice) -> String {
 
 /// Returns faults at a bad moment for commits: the standby that has them dies with the leader, the
 /// store returns after the lease has ended, or a write of the sync record is late.
-fn commits(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
+fn commits(roll: u64, node: &str, other: &str, dice: &mut RandomSequence) -> String {
     let (soon, later) = (dice.roll(1500), dice.roll(40));
     let ends = format!("wait {later}s\nheal\n{ALL_START}");
     match roll {
@@ -234,7 +234,7 @@ fn commits(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
     }
 }
 
-fn links(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
+fn links(roll: u64, node: &str, other: &str, dice: &mut RandomSequence) -> String {
     match roll {
         0 => format!("partition {node}"),
         1 => format!("cut {node} store"),
@@ -250,7 +250,7 @@ fn links(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
     }
 }
 
-fn postgres(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
+fn postgres(roll: u64, node: &str, other: &str, dice: &mut RandomSequence) -> String {
     match roll {
         0 => format!("freeze {node}"),
         1 => format!("thaw {node}"),
@@ -268,7 +268,7 @@ fn postgres(roll: u64, node: &str, other: &str, dice: &mut Dice) -> String {
     }
 }
 
-fn operators(roll: u64, node: &str, dice: &mut Dice) -> String {
+fn operators(roll: u64, node: &str, dice: &mut RandomSequence) -> String {
     match roll {
         0 => "switchover".to_owned(),
         1 => format!("switchover {node}"),
@@ -292,7 +292,7 @@ fn operators(roll: u64, node: &str, dice: &mut Dice) -> String {
 }
 
 /// Returns the first lines, which create and configure the cluster.
-fn beginning(dice: &mut Dice) -> Vec<String> {
+fn beginning(dice: &mut RandomSequence) -> Vec<String> {
     let cluster = match dice.roll(16) {
         0 => "cluster n1=empty n2=empty n3=empty",
         1 => "cluster n1=empty n2=empty n3=empty\nno-bootstrap n2\nno-bootstrap n3\nfail n1 initdb",
@@ -334,7 +334,7 @@ fn beginning(dice: &mut Dice) -> Vec<String> {
 }
 
 /// Members believe that the leader's host is silent, although it may take writes.
-fn silence(dice: &mut Dice) -> String {
+fn silence(dice: &mut RandomSequence) -> String {
     const ALL: &str = "mishear n1\nmishear n2\nmishear n3\nmishear n4";
     const NONE: &str = "hear n1\nhear n2\nhear n3\nhear n4";
     let (roll, node) = (dice.roll(12), dice.pick(&NODES));
@@ -355,7 +355,7 @@ fn silence(dice: &mut Dice) -> String {
 /// Switches `failure_timeout` on in half of the scripts, and adds silences to most of these. Uses
 /// random numbers of its own, so that the other faults of a seed stay the same.
 fn with_silences(script: &str, seed: u64) -> String {
-    let mut dice = Dice::new(seed, 5);
+    let mut dice = RandomSequence::new(seed, 5);
     if dice.roll(2) == 0 {
         return script.to_owned();
     }
@@ -380,13 +380,13 @@ pub fn script(seed: u64, minutes: u64) -> String {
 }
 
 fn faults(seed: u64, minutes: u64) -> String {
-    let mut dice = Dice::new(seed, 0);
+    let mut dice = RandomSequence::new(seed, 0);
     let mut lines = beginning(&mut dice);
     if dice.roll(30) == 0 {
         lines.extend((0..minutes).map(|_| "wait 60s".to_owned()));
         return lines.join("\n");
     }
-    let mut kinds: Vec<Family> = FAMILIES.into_iter().filter(|_| dice.roll(2) == 0).collect();
+    let mut kinds: Vec<FaultFamily> = FAMILIES.into_iter().filter(|_| dice.roll(2) == 0).collect();
     kinds.push(FAMILIES[usize::try_from(dice.roll(FAMILIES.len() as u64)).unwrap_or(0)]);
     let mut left = minutes * 60_000;
     while left > 0 {

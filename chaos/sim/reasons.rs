@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_elsewhere_exists() {
+    fn scenarios_named_for_reasons_exist() {
         let declared = declared();
         for (name, why, _) in ELSEWHERE {
             assert!(declared.iter().any(|(other, _)| other == name) && !why.is_empty(), "{name}");

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{ControlState, Process, StopMode, Task};
+use coordinator::{ControlState, ProcessState, StopMode, Task};
 use dcs::Lsn;
 
 use super::World;
-use super::network::Kind;
-use super::random::Stream;
-use super::server::{self, Dir};
+use super::network::Traffic;
+use super::random::RandomPurpose;
+use super::server::{self, SimDataDir};
 
 impl World {
     /// True if a primary that is stopping waits for a standby that does not answer, after its
@@ -38,11 +38,11 @@ impl World {
     }
 
     /// Copies a data directory to a node that has none.
-    pub(super) fn fill(&mut self, name: &NodeName, source: Dir) -> Result<(), String> {
+    pub(super) fn fill(&mut self, name: &NodeName, source: SimDataDir) -> Result<(), String> {
         if self.nodes[name].server.dir.is_some() {
             return Err("the data directory is not empty".into());
         }
-        let dir = Dir { state: ControlState::InArchiveRecovery, signal: true, marker: None, ..source };
+        let dir = SimDataDir { state: ControlState::InArchiveRecovery, signal: true, marker: None, ..source };
         self.node(name).server.dir = Some(dir);
         self.node(name).server.slots.clear();
         Ok(())
@@ -71,18 +71,18 @@ impl World {
     fn source_of(&self, name: &NodeName) -> Option<(&NodeName, &server::Wal)> {
         let node = &self.nodes[name];
         let server = &node.server;
-        let able = node.up && server.process == Process::Postmaster && !server.primary && !server.frozen;
+        let able = node.up && server.process == ProcessState::Postmaster && !server.primary && !server.frozen;
         let upstream = server.upstream.as_ref().filter(|_| able)?;
         let outside = match &upstream.member {
             Some(_) => None,
             None => NodeName::new(&upstream.host).ok(),
         };
         let from = upstream.member.as_ref().or(outside.as_ref())?;
-        if from == name || !self.passes(Kind::Wal, name, from) {
+        if from == name || !self.passes(Traffic::Wal, name, from) {
             return None;
         }
         let node = self.nodes.get(from)?;
-        let open = node.server.process == Process::Postmaster;
+        let open = node.server.process == ProcessState::Postmaster;
         Some((&node.name, &node.server.dir.as_ref().filter(|_| open)?.wal))
     }
 
@@ -119,7 +119,7 @@ impl World {
         }
         let (now, far) = (self.now, self.nodes[name].far);
         if !all && self.nodes[name].server.arrives.is_none() {
-            let due = now + Duration::from_millis(1 + self.chances.roll(Stream::Net, 30)) + far;
+            let due = now + Duration::from_millis(1 + self.chances.roll(RandomPurpose::Net, 30)) + far;
             self.node(name).server.arrives = Some(due);
         }
         if all || self.nodes[name].server.arrives.is_some_and(|due| due <= now) {

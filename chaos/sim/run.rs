@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::World;
-use super::injected::Fault;
+use super::injected::InjectedBug;
 use super::random_script;
 
 /// Time in which a cluster must recover after all faults have ended.
@@ -13,7 +13,7 @@ const BOUND: Duration = Duration::from_secs(240);
 
 /// Result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct SimResult {
     /// Broken rules, one sentence each. Empty if there were none.
     pub violations: Vec<String>,
     /// A hash of all events: equal for equal simulations.
@@ -33,7 +33,7 @@ pub struct Verdict {
 /// Runs a script with the random numbers of this seed, then ends all faults and waits for recovery.
 /// `planted` is in the simulation on purpose.
 #[must_use]
-pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<Fault>) -> (World, Duration) {
+pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>) -> (World, Duration) {
     let mut world = World::new(Some(seed));
     world.planted = planted;
     world.mute = !told;
@@ -53,14 +53,14 @@ pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<Fault>) -> (W
 /// Runs a script twice. Different results are an error too, because such a simulation cannot be
 /// repeated.
 #[must_use]
-pub fn judge(seed: u64, schedule: &str) -> Verdict {
+pub fn judge(seed: u64, schedule: &str) -> SimResult {
     let (world, lived) = live(seed, schedule, false, None);
     let (again, _) = live(seed, schedule, false, None);
     let mut violations = world.violations;
     if world.digest != again.digest {
         violations.push(format!("the same life went two ways: {:x}, {:x}", world.digest, again.digest));
     }
-    Verdict {
+    SimResult {
         violations,
         digest: world.digest,
         lived,

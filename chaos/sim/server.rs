@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coordinator::{Control, ControlState, Data, Process, Unfinished, Upstream};
+use coordinator::{ControlData, ControlState, DataDirState, ProcessState, Unfinished, Upstream};
 use dcs::{Epoch, Lsn, Moment, SystemId, Timeline};
 
-use super::standby_names::List;
+use super::standby_names::SimStandbyNames;
 
 /// One timeline of a WAL history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Branch {
+pub struct WalBranch {
     /// Timeline number.
     pub timeline: u32,
     /// The promotion that created it.
@@ -27,11 +27,11 @@ pub struct Wal {
     /// End of the flushed WAL.
     pub end: u64,
     /// Its timelines, oldest first; never empty.
-    pub branches: Arc<Vec<Branch>>,
+    pub branches: Arc<Vec<WalBranch>>,
 }
 
 impl Wal {
-    pub fn last(&self) -> &Branch {
+    pub fn last(&self) -> &WalBranch {
         self.branches.last().expect("a log has a branch")
     }
 
@@ -70,7 +70,7 @@ impl Wal {
 
     /// True if the timeline history files of both agree, as far as this one goes.
     pub fn is_like(&self, other: &Wal) -> bool {
-        let told = |branch: &Branch| (branch.timeline, branch.from);
+        let told = |branch: &WalBranch| (branch.timeline, branch.from);
         let mut pairs = self.branches.iter().zip(other.branches.iter());
         self.branches.len() <= other.branches.len() && pairs.all(|(one, other)| told(one) == told(other))
     }
@@ -84,7 +84,7 @@ impl Wal {
 
 /// The contents of a data directory.
 #[derive(Debug, Clone)]
-pub struct Dir {
+pub struct SimDataDir {
     pub system_id: SystemId,
     pub wal: Wal,
     pub state: ControlState,
@@ -106,7 +106,7 @@ pub struct Dir {
 /// Bytes of WAL that recovery replays per simulated second.
 pub const RECOVERY_RATE: u64 = 100;
 
-impl Dir {
+impl SimDataDir {
     /// Creates the data directory of a server that stopped in `state` at the end of `wal`.
     pub fn new(system_id: SystemId, wal: Wal, state: ControlState) -> Self {
         Self {
@@ -125,12 +125,12 @@ impl Dir {
         }
     }
 
-    pub fn control(&self) -> Control {
+    pub fn control(&self) -> ControlData {
         // Until its first checkpoint, the control file of a promoted server shows the old timeline.
         // It then does not show where the WAL ends.
         let before = self.wal.switches().last().map(|(timeline, _)| *timeline);
         let lags = before.filter(|_| self.state == ControlState::InProduction && !self.settled);
-        Control {
+        ControlData {
             system_id: self.system_id,
             state: self.state,
             timeline: lags.unwrap_or(self.wal.timeline()),
@@ -159,8 +159,8 @@ impl Dir {
 
 /// The data directory and the processes of one host.
 #[derive(Debug, Clone, Default)]
-pub struct Server {
-    pub dir: Option<Dir>,
+pub struct SimServer {
+    pub dir: Option<SimDataDir>,
     /// True if its data directory was deleted while it ran as primary, and no copy was begun since.
     pub vanished: bool,
     /// True if the data directory cannot be read and needs the operator.
@@ -171,7 +171,7 @@ pub struct Server {
     pub lingers: bool,
     /// True if the control file is damaged. A checkpoint of the running server writes it again.
     pub damaged: bool,
-    pub process: Process,
+    pub process: ProcessState,
     pub primary: bool,
     /// True if it takes writes since a time when no process on its host could end the epoch.
     pub unwatched: bool,
@@ -193,14 +193,14 @@ pub struct Server {
     pub insufficient: bool,
     /// True if replication is stopped by a test.
     pub frozen: bool,
-    pub slots: BTreeMap<String, coordinator::Slot>,
+    pub slots: BTreeMap<String, coordinator::ReplicationSlot>,
     /// True if the first WAL file of its last timeline is incomplete. A promotion then fails, and
     /// the server is consistent only after it has streamed again.
     pub torn: bool,
     /// Value of `synchronous_standby_names`.
-    pub names: List,
+    pub names: SimStandbyNames,
     /// Older values, and until when some processes use each of them.
-    pub stragglers: Vec<(Moment, List)>,
+    pub stragglers: Vec<(Moment, SimStandbyNames)>,
     /// When WAL in transit arrives.
     pub arrives: Option<Moment>,
     /// Bytes of WAL that were received but not replayed.
@@ -233,23 +233,23 @@ pub struct Server {
     pub unread: Option<Wal>,
 }
 
-impl Server {
-    pub fn data(&self, bootstrapping: bool) -> Data {
+impl SimServer {
+    pub fn data(&self, bootstrapping: bool) -> DataDirState {
         if self.unseen {
-            return Data::Unseen;
+            return DataDirState::Unseen;
         }
         if self.damaged && self.dir.is_some() {
-            return Data::Damaged("pg_control cannot be read".into());
+            return DataDirState::Damaged("pg_control cannot be read".into());
         }
         if self.unreadable {
-            return Data::Unreadable("pg_control cannot be read".into());
+            return DataDirState::Unreadable("pg_control cannot be read".into());
         }
         match &self.dir {
-            None => Data::Empty,
+            None => DataDirState::Empty,
             Some(dir) => match dir.marker {
-                Some(Unfinished::Bootstrap) if bootstrapping => Data::Present(dir.control()),
-                Some(unfinished) => Data::Unfinished(unfinished),
-                None => Data::Present(dir.control()),
+                Some(Unfinished::Bootstrap) if bootstrapping => DataDirState::Present(dir.control()),
+                Some(unfinished) => DataDirState::Unfinished(unfinished),
+                None => DataDirState::Present(dir.control()),
             },
         }
     }
@@ -257,7 +257,7 @@ impl Server {
     /// True if it has written its shutdown checkpoint and waits for a standby that does not answer.
     pub fn waits_for_standbys(&self) -> bool {
         let down = self.dir.as_ref().is_some_and(|dir| dir.state == ControlState::ShutDown);
-        self.lingers && down && self.process == Process::Postmaster
+        self.lingers && down && self.process == ProcessState::Postmaster
     }
 
     /// Blocks the daemon's login since this time, or allows it again.
@@ -267,17 +267,17 @@ impl Server {
 
     /// True if Postgres takes writes.
     pub fn writable(&self) -> bool {
-        self.process == Process::Postmaster && self.primary
+        self.process == ProcessState::Postmaster && self.primary
     }
 
     /// True if it answers SQL.
     pub fn answers(&self) -> bool {
-        self.process == Process::Postmaster && self.hung.is_none()
+        self.process == ProcessState::Postmaster && self.hung.is_none()
     }
 
     /// Ends the processes without a clean stop.
-    pub fn crash(&mut self, left: Process) {
-        if self.process == Process::Gone {
+    pub fn crash(&mut self, left: ProcessState) {
+        if self.process == ProcessState::Gone {
             return;
         }
         self.process = left;
@@ -291,7 +291,7 @@ impl Server {
 
     /// Stops the server cleanly.
     pub fn stop(&mut self) {
-        if self.process == Process::Postmaster
+        if self.process == ProcessState::Postmaster
             && let Some(dir) = &mut self.dir
         {
             if self.primary {
@@ -301,7 +301,7 @@ impl Server {
                 dir.state = ControlState::ShutDownInRecovery;
             }
         }
-        self.process = Process::Gone;
+        self.process = ProcessState::Gone;
         (self.outlived, self.beyond) = (None, false);
         self.promotes = None;
         self.waiting.clear();
@@ -318,7 +318,7 @@ impl Server {
             dir.to_recover = 0;
             dir.state = if primary { ControlState::InProduction } else { ControlState::InArchiveRecovery };
         }
-        self.process = Process::Postmaster;
+        self.process = ProcessState::Postmaster;
         self.closed = false;
         self.insufficient = false;
         self.stragglers.clear();
@@ -335,7 +335,7 @@ impl Server {
     pub fn promote(&mut self, mint: u64, above: Timeline) {
         let Some(dir) = &mut self.dir else { return };
         let timeline = dir.wal.last().timeline.max(above.0) + 1;
-        Arc::make_mut(&mut dir.wal.branches).push(Branch { timeline, mint, from: dir.wal.end });
+        Arc::make_mut(&mut dir.wal.branches).push(WalBranch { timeline, mint, from: dir.wal.end });
         dir.wal.end += 0x30;
         dir.signal = false;
         dir.state = ControlState::InProduction;

@@ -8,10 +8,10 @@ use coordinator::ControlState;
 use dcs::{Epoch, Initialize, Leader, Lsn, SystemId};
 
 use super::World;
-use super::node::Node;
+use super::node::SimNode;
 use super::script::position;
-use super::server::{Branch, Dir, Server, Wal};
-use super::verbs::Done;
+use super::script_commands::CommandResult;
+use super::server::{SimDataDir, SimServer, Wal, WalBranch};
 
 /// System identifier of the cluster in scripts.
 const CLUSTER: SystemId = SystemId(7000);
@@ -19,7 +19,7 @@ const CLUSTER: SystemId = SystemId(7000);
 impl World {
     /// Handles `cluster NODE=primary@TL/LSN NODE=replica@TL/LSN NODE=empty NODE=stopped@…`. The
     /// transcript begins when the cluster runs.
-    pub(super) fn cluster(&mut self, parts: &[&str]) -> Done {
+    pub(super) fn cluster(&mut self, parts: &[&str]) -> CommandResult {
         self.quiet = true;
         let mut leader = None;
         for part in parts {
@@ -29,7 +29,7 @@ impl World {
                 continue;
             }
             let (role, server) = self.server(how)?;
-            let mut node = Node::new(name, server);
+            let mut node = SimNode::new(name, server);
             node.outside = role == "outside";
             let name = node.name.clone();
             let alone = matches!(role.as_str(), "absent" | "outside");
@@ -49,16 +49,16 @@ impl World {
         Ok(())
     }
 
-    fn server(&mut self, how: &str) -> Result<(String, Server), String> {
+    fn server(&mut self, how: &str) -> Result<(String, SimServer), String> {
         let (role, at) = how.split_once('@').unwrap_or((how, ""));
-        let mut server = Server::default();
+        let mut server = SimServer::default();
         if at.is_empty() {
             return Ok((role.to_owned(), server));
         }
         let (timeline, end) = at.split_once('/').ok_or("TIMELINE/POSITION")?;
         let last: u32 = timeline.parse().map_err(|_| "no timeline".to_owned())?;
         let end = position(end)?;
-        let branch = |timeline: u32| Branch {
+        let branch = |timeline: u32| WalBranch {
             timeline,
             mint: u64::from(timeline),
             from: u64::from(timeline - 1) * 0x10,
@@ -68,7 +68,7 @@ impl World {
         let state = if role == "crashed" { ControlState::InProduction } else { ControlState::ShutDown };
         let wal = Wal { end, branches: Arc::new((1..=last).map(branch).collect()) };
         let signal = !matches!(role, "primary" | "outside" | "crashed" | "stopped" | "absent");
-        server.dir = Some(Dir { signal, ..Dir::new(id, wal, state) });
+        server.dir = Some(SimDataDir { signal, ..SimDataDir::new(id, wal, state) });
         match role {
             // `outside` is a server of another cluster, which a standby cluster may replicate from.
             "primary" | "outside" => server.start(true, None),

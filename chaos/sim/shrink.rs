@@ -35,7 +35,7 @@ mod tests {
     use super::shrink;
 
     #[test]
-    fn what_does_not_matter_is_left_out() {
+    fn irrelevant_lines_are_removed() {
         let schedule = "cluster\na\nb\nc\nd\ne\nf\ng\nh\ni";
         let breaks = |text: &str| text.contains("\nc") && text.contains("\ng");
         assert_eq!(shrink(schedule, breaks), "cluster\nc\ng");

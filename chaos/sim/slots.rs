@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use config::{ClusterKind, NodeName, PermanentSlot, SlotMatcher};
 use coordinator::SlotChange;
-use coordinator::slots::carry_on;
+use coordinator::slots::inherit_logical_slots;
 use coordinator::tags::slot_name;
-use coordinator::{Slot, Upstream};
-use dcs::{Lsn, Status};
+use coordinator::{ReplicationSlot, Upstream};
+use dcs::{Lsn, StatusRecord};
 
 use super::World;
-use super::node::Node;
-use super::verbs::Done;
+use super::node::SimNode;
+use super::script_commands::CommandResult;
 
-fn physical(name: &str, at: Lsn) -> Slot {
-    Slot {
+fn physical(name: &str, at: Lsn) -> ReplicationSlot {
+    ReplicationSlot {
         name: name.to_owned(),
         physical: true,
         active: false,
@@ -32,8 +32,8 @@ fn physical(name: &str, at: Lsn) -> Slot {
     }
 }
 
-fn logical(name: &str, database: &str, plugin: &str, at: Lsn) -> Slot {
-    Slot {
+fn logical(name: &str, database: &str, plugin: &str, at: Lsn) -> ReplicationSlot {
+    ReplicationSlot {
         physical: false,
         database: Some(database.to_owned()),
         plugin: Some(plugin.to_owned()),
@@ -42,7 +42,7 @@ fn logical(name: &str, database: &str, plugin: &str, at: Lsn) -> Slot {
     }
 }
 
-impl Node {
+impl SimNode {
     /// Returns the logical slots whose consumers could continue here.
     pub(super) fn logical_slots(&self) -> BTreeSet<String> {
         let usable = self.server.slots.values().filter(|slot| !slot.physical && !slot.lost);
@@ -104,22 +104,23 @@ impl World {
     pub(super) fn publish_slots(&mut self, name: &NodeName) -> bool {
         let permanent = &self.store.settings.slots;
         let here = &self.nodes[name].server.slots;
-        let meant = |slot: &&Slot| match permanent.get(&slot.name) {
+        let meant = |slot: &&ReplicationSlot| match permanent.get(&slot.name) {
             Some(PermanentSlot::Physical { .. }) => slot.physical,
             Some(PermanentSlot::Logical { .. }) => !slot.physical,
             None => false,
         };
-        let (lost, whole): (Vec<&Slot>, Vec<&Slot>) = here.values().filter(meant).partition(|slot| slot.lost);
+        let (lost, whole): (Vec<&ReplicationSlot>, Vec<&ReplicationSlot>) =
+            here.values().filter(meant).partition(|slot| slot.lost);
         let whole =
             whole.iter().filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?)));
         let lost = lost.iter().filter(|slot| !slot.physical).map(|slot| slot.name.clone());
         let mut status =
-            Status { slots: whole.collect(), lost_slots: lost.collect(), ..self.store.status.clone() };
+            StatusRecord { slots: whole.collect(), lost_slots: lost.collect(), ..self.store.status.clone() };
         if let Some(daemon) = &self.nodes[name].daemon
             && let Some(view) = &daemon.view
         {
             let here = |slot: &str| here.contains_key(slot);
-            carry_on(&mut status, &self.store.settings, &daemon.memory, &view.status, here);
+            inherit_logical_slots(&mut status, &self.store.settings, &daemon.memory, &view.status, here);
         }
         let now = self.clock(name);
         let keep = self.store.settings.member_slots_ttl;
@@ -136,7 +137,7 @@ impl World {
 
     /// Handles `slots=NAME[:DATABASE:PLUGIN | :primary | :standby]`, separated by commas, and
     /// `ignore_slots=NAME`.
-    pub(super) fn slots_setting(&mut self, key: &str, value: &str) -> Done {
+    pub(super) fn slots_setting(&mut self, key: &str, value: &str) -> CommandResult {
         let settings = Arc::make_mut(&mut self.store.settings);
         if key == "ignore_slots" {
             settings.ignore_slots =
@@ -163,12 +164,12 @@ impl World {
 
     /// Handles `slot NODE make|make-used|drop|leave|stale|lose|confirm NAME`: another program
     /// changes a slot.
-    pub(super) fn slot_verb(&mut self, name: &NodeName, words: &[&str]) -> Done {
+    pub(super) fn slot_verb(&mut self, name: &NodeName, words: &[&str]) -> CommandResult {
         let end = Lsn(self.nodes[name].server.dir.as_ref().map_or(0, |dir| dir.wal.end));
         let slots = &mut self.node(name).server.slots;
         let [what, slot] = words else { return Err("slot NODE make|stale|lose|confirm NAME".into()) };
         if matches!(*what, "make" | "make-used") {
-            let made = Slot { active: *what == "make-used", ..physical(slot, end) };
+            let made = ReplicationSlot { active: *what == "make-used", ..physical(slot, end) };
             slots.insert((*slot).to_owned(), made);
         }
         if *what == "drop" {

@@ -1,22 +1,22 @@
 //! `synchronous_standby_names` of a simulated server, with the parsed value.
 
-use coordinator::sync::resolver::Wait;
+use coordinator::sync::resolver::RequiredAcks;
 use coordinator::sync::standby_names;
 
 /// The setting, and what commits wait for.
 #[derive(Debug, Clone)]
-pub struct List {
+pub struct SimStandbyNames {
     pub text: String,
-    pub wait: Wait<String>,
+    pub wait: RequiredAcks<String>,
 }
 
-impl List {
+impl SimStandbyNames {
     pub fn new(text: String) -> Self {
         Self { wait: standby_names::read(&text), text }
     }
 }
 
-impl Default for List {
+impl Default for SimStandbyNames {
     fn default() -> Self {
         Self::new(String::new())
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{Asked, Decision, DetachRequest, Job, Peer, Reason, Step, Wish, decide};
-use dcs::{Claim, Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline};
+use coordinator::{Decision, DetachRequest, Job, Peer, PeerReply, Reason, RequestedAction, Step, decide};
+use dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, TimelineClaim};
 
-use super::injected::Fault;
+use super::injected::InjectedBug;
 use super::lease_thread::authority;
-use super::network::{Fate, Kind};
+use super::network::{Traffic, WriteDelivery};
 use super::{ANSWER, PATIENCE, PULSE, SOON, World};
 
 /// Returns the name of a reason, as in the source code.
@@ -105,14 +105,14 @@ impl World {
     /// Sends a write request to the store. Returns `false` if it succeeded but the answer was lost.
     pub(super) fn asks(&mut self, name: &NodeName, puts: bool) -> Result<bool, String> {
         let fate = self.fate(name);
-        if fate == Fate::Lost {
+        if fate == WriteDelivery::Lost {
             return Err("the store does not answer".to_owned());
         }
         if puts && self.store.full {
             self.hit("F85");
             return Err("the store has no space left".to_owned());
         }
-        Ok(fate == Fate::Answered)
+        Ok(fate == WriteDelivery::Answered)
     }
 
     pub(super) fn soon(&mut self, name: &NodeName) {
@@ -122,7 +122,7 @@ impl World {
     }
 
     pub(super) fn step(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
-        if self.planted == Some(Fault::StepsIgnored) && !self.quiet {
+        if self.planted == Some(InjectedBug::StepsIgnored) && !self.quiet {
             self.soon(name);
             return Ok(());
         }
@@ -174,7 +174,7 @@ impl World {
                 let said = self.consent(name);
                 let mut open = self.daemon(name).requests.iter_mut();
                 if let Some(request) = open.find(|request| request.id == *id)
-                    && let Wish::Reinitialize { consent, .. } = &mut request.wish
+                    && let RequestedAction::Reinitialize { consent, .. } = &mut request.wish
                 {
                     *consent = said;
                 }
@@ -241,7 +241,7 @@ impl World {
     pub(super) fn write_initialize(&mut self, id: SystemId) -> Result<(), String> {
         if let Initialize::Done(other) = self.store.initialize
             && other != id
-            && self.planted != Some(Fault::InitializeRewritten)
+            && self.planted != Some(InjectedBug::InitializeRewritten)
         {
             return Err("the cluster was initialised with another system identifier".into());
         }
@@ -269,7 +269,7 @@ impl World {
     }
 
     /// Claims another timeline in the same epoch.
-    fn claim(&mut self, name: &NodeName, claim: Claim) -> Result<(), String> {
+    fn claim(&mut self, name: &NodeName, claim: TimelineClaim) -> Result<(), String> {
         let known = self.asks(name, true)?;
         let held = self.daemon(name).held.map(|held| held.epoch);
         let ours = self.store.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == held);
@@ -323,10 +323,10 @@ impl World {
     }
 
     /// Takes the leader key. Each epoch must be higher than the last one (S5).
-    fn acquire(&mut self, name: &NodeName, session: i64, claim: Claim) -> Option<(Epoch, Revision)> {
+    fn acquire(&mut self, name: &NodeName, session: i64, claim: TimelineClaim) -> Option<(Epoch, Revision)> {
         let last = self.store.epoch;
         let (mut epoch, revision) = self.store.acquire(name, session, claim)?;
-        if let (Some(Fault::EpochReused), Some(last), Some(leader)) =
+        if let (Some(InjectedBug::EpochReused), Some(last), Some(leader)) =
             (self.planted, last, &mut self.store.leader)
         {
             (epoch, leader.epoch, self.store.epoch) = (last, last, Some(last));
@@ -364,15 +364,16 @@ impl World {
 
     fn ask(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
         for who in names {
-            let linked = self.passes(Kind::Rest, name, who);
+            let linked = self.passes(Traffic::Rest, name, who);
             let silent = self.nodes.get(who).is_some_and(|node| node.stopped.daemon.is_some());
             let after = if linked && !silent { ANSWER + self.jitter(30) } else { PATIENCE };
             let (now, at) = (self.clock(name), self.now + after);
             let daemon = self.daemon(name);
-            if daemon.peers.get(who).is_some_and(|peer| peer.answer == Asked::Waiting) {
+            if daemon.peers.get(who).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
                 continue;
             }
-            Arc::make_mut(&mut daemon.peers).insert(who.clone(), Peer { asked: now, answer: Asked::Waiting });
+            Arc::make_mut(&mut daemon.peers)
+                .insert(who.clone(), Peer { asked: now, answer: PeerReply::Waiting });
             daemon.answers_due.push((at, who.clone()));
         }
     }
@@ -382,7 +383,7 @@ impl World {
         let Some(held) = self.daemon(name).held else { return };
         let now = self.now;
         for who in names {
-            let (at, passes) = (self.clock(who), self.passes(Kind::Rest, name, who));
+            let (at, passes) = (self.clock(who), self.passes(Traffic::Rest, name, who));
             let node = self.node(who);
             if let Some(daemon) = node.daemon.as_mut().filter(|_| passes && node.stopped.daemon.is_none()) {
                 let before = daemon.summons.as_ref().filter(|before| before.epoch == held.epoch);
@@ -395,12 +396,12 @@ impl World {
     }
 
     /// Sends an operator's request to a node.
-    pub(super) fn request(&mut self, name: &NodeName, wish: Wish) {
+    pub(super) fn request(&mut self, name: &NodeName, wish: RequestedAction) {
         self.requests += 1;
         let id = self.requests;
         let (now, asked) = (self.now, self.clock(name));
         if let Some(daemon) = &mut self.node(name).daemon {
-            daemon.requests.push(coordinator::Request { id, asked, wish });
+            daemon.requests.push(coordinator::OperatorRequest { id, asked, wish });
             daemon.wake = now;
         }
     }

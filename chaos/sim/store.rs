@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use config::{ClusterConfig, NodeName};
 use dcs::{
-    Claim, ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Member, Moment, Revision, Status,
-    SyncState, SystemId, Timeline, Versioned,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Member, Moment, Revision, StatusRecord,
+    SyncState, SystemId, Timeline, TimelineClaim, Versioned,
 };
 
 /// The records, and the sessions to which some of them belong.
 #[derive(Debug, Clone, Default)]
-pub struct Store {
+pub struct SimStore {
     /// True if the store answers.
     pub up: bool,
     /// When it returns by itself.
@@ -35,7 +35,7 @@ pub struct Store {
     pub settings: Arc<ClusterConfig>,
     pub config: Option<Revision>,
     pub members: BTreeMap<NodeName, (Member, i64)>,
-    pub status: Status,
+    pub status: StatusRecord,
     pub failover: Option<Versioned<Failover>>,
     pub sync: Option<Versioned<SyncState>>,
     /// True if the sync record comes from an old backup. The members do not rely on it.
@@ -63,10 +63,10 @@ pub struct Store {
     next_session: i64,
     snapshot: Option<Arc<ClusterView>>,
     /// A backup.
-    saved: Option<Box<Store>>,
+    saved: Option<Box<SimStore>>,
 }
 
-impl Store {
+impl SimStore {
     pub fn new() -> Self {
         // Scripts switch this on, so that the others show what happens without it.
         let settings = ClusterConfig { failure_timeout: Duration::ZERO, ..ClusterConfig::default() };
@@ -132,7 +132,12 @@ impl Store {
     }
 
     /// Takes the leader key if it is free and no timeline was claimed since `claim` was made.
-    pub fn acquire(&mut self, name: &NodeName, session: i64, claim: Claim) -> Option<(Epoch, Revision)> {
+    pub fn acquire(
+        &mut self,
+        name: &NodeName,
+        session: i64,
+        claim: TimelineClaim,
+    ) -> Option<(Epoch, Revision)> {
         if claim.after != self.claimed.0 || self.leader.is_some() {
             return None;
         }
@@ -145,7 +150,7 @@ impl Store {
     }
 
     /// Claims another timeline, if none was claimed since `claim` was made.
-    pub fn reclaim(&mut self, claim: Claim) -> bool {
+    pub fn reclaim(&mut self, claim: TimelineClaim) -> bool {
         let current = claim.after == self.claimed.0;
         if current {
             self.claimed = (self.commit(), claim.timeline);

@@ -2,11 +2,11 @@
 
 use dcs::Moment;
 
-use super::node::Node;
+use super::node::SimNode;
 
 /// The stopped parts of a host, each with its start time.
 #[derive(Debug, Clone, Default)]
-pub struct Stopped {
+pub struct SuspendedParts {
     /// The whole daemon.
     pub daemon: Option<Moment>,
     /// Only its lease thread.
@@ -17,7 +17,7 @@ pub struct Stopped {
     pub host: Option<(Moment, Moment, bool)>,
 }
 
-impl Node {
+impl SimNode {
     /// True if neither the daemon nor the fencer can act. Then only the kernel can stop clients
     /// (F37).
     pub fn is_unfenced(&self) -> bool {

@@ -4,19 +4,19 @@
 use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
-use coordinator::sync::resolver::Wait;
+use coordinator::sync::resolver::RequiredAcks;
 use coordinator::sync::standby_names;
 use coordinator::tags::slot_name;
-use coordinator::{Sender, Step, SyncWrites};
+use coordinator::{Step, SyncWrites, WalSender};
 use dcs::{Lsn, Revision, SyncState, Versioned};
 
 use super::World;
-use super::injected::Fault;
-use super::node::Node;
-use super::random::Stream;
-use super::server::{Server, Wal};
-use super::standby_names::List;
-use super::verbs::Done;
+use super::injected::InjectedBug;
+use super::node::SimNode;
+use super::random::RandomPurpose;
+use super::script_commands::CommandResult;
+use super::server::{SimServer, Wal};
+use super::standby_names::SimStandbyNames;
 
 /// How long some Postgres processes still use the old list.
 const STRAGGLER: Duration = Duration::from_millis(1500);
@@ -31,11 +31,11 @@ impl World {
     /// Returns the standbys that stream from a node, each with a number and its reported flush
     /// position.
     fn standbys<'a>(&'a self, of: &'a NodeName) -> impl Iterator<Item = (usize, &'a NodeName, Option<Lsn>)> {
-        let from = |server: &Server| {
+        let from = |server: &SimServer| {
             server.upstream.as_ref().is_some_and(|upstream| upstream.member.as_ref() == Some(of))
         };
         let streams =
-            move |node: &Node| node.server.streaming && node.stopped.host.is_none() && from(&node.server);
+            move |node: &SimNode| node.server.streaming && node.stopped.host.is_none() && from(&node.server);
         let standbys = self.nodes.values().enumerate().filter(move |(_, node)| streams(node));
         standbys.map(|(pid, node)| {
             let server = &node.server;
@@ -45,8 +45,8 @@ impl World {
     }
 
     /// Returns the WAL senders of a node.
-    pub(super) fn senders(&self, name: &NodeName) -> Vec<Sender> {
-        let of = |(pid, standby, flushed): (usize, &NodeName, Option<Lsn>)| Sender {
+    pub(super) fn senders(&self, name: &NodeName) -> Vec<WalSender> {
+        let of = |(pid, standby, flushed): (usize, &NodeName, Option<Lsn>)| WalSender {
             pid: i32::try_from(pid).unwrap_or_default(),
             name: standby.to_string(),
             streaming: true,
@@ -54,11 +54,11 @@ impl World {
             awaited: flushed,
             slot: Some(slot_name(standby.as_str()).into_owned()),
         };
-        let mut senders: Vec<Sender> = self.standbys(name).map(of).collect();
+        let mut senders: Vec<WalSender> = self.standbys(name).map(of).collect();
         if let Some(stranger) = &self.nodes[name].server.stranger {
             let flushed = self.nodes[name].server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
             let name = stranger.clone();
-            senders.push(Sender {
+            senders.push(WalSender {
                 pid: STRANGER,
                 name,
                 streaming: true,
@@ -73,12 +73,12 @@ impl World {
     /// Applies an injected fault that hides the sync record from a standby.
     pub(super) fn forget(&self, seen: &mut coordinator::Observation) {
         let fault = self.planted.filter(|_| !self.quiet && !seen.is_primary());
-        let forgets = matches!(fault, Some(Fault::RecordForgotten | Fault::QuorumForgotten));
+        let forgets = matches!(fault, Some(InjectedBug::RecordForgotten | InjectedBug::QuorumForgotten));
         if let Some(view) = seen.store.view.as_mut().filter(|_| forgets)
             && let Some(sync) = &mut std::sync::Arc::make_mut(view).sync
         {
             match fault {
-                Some(Fault::QuorumForgotten) => sync.value.quorum = 0,
+                Some(InjectedBug::QuorumForgotten) => sync.value.quorum = 0,
                 _ => sync.value.leader = None,
             }
         }
@@ -89,7 +89,7 @@ impl World {
         if let Step::SetNames(text) = step {
             let now = self.now;
             let server = &mut self.node(name).server;
-            let old = std::mem::replace(&mut server.names, List::new(text.clone()));
+            let old = std::mem::replace(&mut server.names, SimStandbyNames::new(text.clone()));
             server.by_hand = false;
             server.stragglers.push((now + STRAGGLER, old));
             self.soon(name);
@@ -97,8 +97,11 @@ impl World {
         }
         let mut asked = self.asks(name, true);
         if asked.is_ok() && std::mem::take(&mut self.store.mutes_write) {
-            asked =
-                if self.chances.roll(Stream::Net, 2) == 0 { Ok(false) } else { Err("no answer".to_owned()) };
+            asked = if self.chances.roll(RandomPurpose::Net, 2) == 0 {
+                Ok(false)
+            } else {
+                Err("no answer".to_owned())
+            };
         }
         let replaces = match step {
             Step::WriteSync { guard, .. } => guard.unwrap_or_default(),
@@ -140,7 +143,7 @@ impl World {
 
     /// A request without an answer can still be on its way.
     fn arrives_later(&mut self, sync: SyncState, guard: Option<Revision>) {
-        let due = self.now + Duration::from_millis(self.chances.roll(Stream::Net, DELAYED));
+        let due = self.now + Duration::from_millis(self.chances.roll(RandomPurpose::Net, DELAYED));
         self.store.delayed = Some((due, sync, guard));
     }
 
@@ -149,7 +152,7 @@ impl World {
         let now = self.now;
         let Some((_, sync, guard)) = self.store.delayed.take_if(|(due, ..)| *due <= now) else { return };
         let found = self.store.sync.as_ref().map(|sync| sync.revision);
-        if self.store.up && (found == guard || self.planted == Some(Fault::GuardIgnored)) {
+        if self.store.up && (found == guard || self.planted == Some(InjectedBug::GuardIgnored)) {
             let revision = self.store.commit();
             self.store.sync = Some(Versioned { value: sync, revision });
             self.store.sync_is_old = false;
@@ -160,7 +163,7 @@ impl World {
     pub(super) fn standby_list(&mut self, name: &NodeName) {
         let settings = self.store.settings.clone();
         let server = &mut self.node(name).server;
-        server.names = List::new(standby_names::of_standby(&settings).unwrap_or_default());
+        server.names = SimStandbyNames::new(standby_names::of_standby(&settings).unwrap_or_default());
         server.stragglers.clear();
         server.waiting.clear();
     }
@@ -209,9 +212,10 @@ impl World {
             if server.waiting.is_empty() || !server.writable() || self.nodes[name].stopped.host.is_some() {
                 continue;
             }
-            let ignored = self.nobody_waits();
+            let ignored = self.commits_skip_standbys();
             let older = server.stragglers.iter().map(|(_, list)| list);
-            let lists: Vec<&Wait<String>> = older.chain([&server.names]).map(|list| &list.wait).collect();
+            let lists: Vec<&RequiredAcks<String>> =
+                older.chain([&server.names]).map(|list| &list.wait).collect();
             let known: Vec<(&str, Option<Lsn>)> =
                 self.standbys(name).map(|(_, standby, flushed)| (standby.as_str(), flushed)).collect();
             // The foreign server reports that it has all WAL.
@@ -225,9 +229,9 @@ impl World {
             let enough = |wal: &Wal, strangers: bool| {
                 ignored
                     || lists.iter().any(|list| match list {
-                        Wait::Nobody | Wait::Foreign => true,
-                        Wait::Forever => false,
-                        Wait::For { names, count } => {
+                        RequiredAcks::Nobody | RequiredAcks::Foreign => true,
+                        RequiredAcks::Forever => false,
+                        RequiredAcks::For { names, count } => {
                             names.iter().filter(|standby| has(standby, wal, strangers)).count() >= *count
                         }
                     })
@@ -242,7 +246,8 @@ impl World {
             let kept: Vec<bool> =
                 done.iter().map(|wal| enough(wal, false) && !server.by_hand && !server.beyond).collect();
             self.node(name).server.waiting = waiting;
-            let waits = !matches!(self.nodes[name].server.names.wait, Wait::Nobody | Wait::Foreign);
+            let waits =
+                !matches!(self.nodes[name].server.names.wait, RequiredAcks::Nobody | RequiredAcks::Foreign);
             let promises = self.store.settings.synchronous_mode != SynchronousMode::Off
                 && self.store.sync.as_ref().is_some_and(|sync| {
                     let leader = sync.value.leader.as_deref();
@@ -257,7 +262,7 @@ impl World {
     }
 
     /// Handles `set synchronous_mode=on|off|quorum` and related settings.
-    pub(super) fn synchronous_setting(&mut self, key: &str, value: &str) -> Done {
+    pub(super) fn synchronous_setting(&mut self, key: &str, value: &str) -> CommandResult {
         let settings = std::sync::Arc::make_mut(&mut self.store.settings);
         match (key, value) {
             ("synchronous_mode", "on") => settings.synchronous_mode = SynchronousMode::On,

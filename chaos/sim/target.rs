@@ -8,7 +8,7 @@ use config::NodeName;
 use super::World;
 use super::jobs::word;
 use super::script::duration;
-use super::verbs::Done;
+use super::script_commands::CommandResult;
 
 /// Interval between checks while a script waits.
 const LOOKS: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ impl World {
         if aim == "leader" {
             return self.store.leader.as_ref().map(|leader| leader.name.clone());
         }
-        let works = |node: &&super::node::Node| {
+        let works = |node: &&super::node::SimNode| {
             let job = node.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());
             job.is_some_and(|(job, _)| word(&job.task) == aim)
         };
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Handles `await JOB SPAN`: waits until a node runs this job, for at most this time.
-    pub(super) fn await_job(&mut self, job: &str, span: &str) -> Done {
+    pub(super) fn await_job(&mut self, job: &str, span: &str) -> CommandResult {
         let end = self.now + duration(span)?;
         while self.aimed(job).is_none() && self.now < end {
             self.run(LOOKS);
@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Handles `flap NODE SPAN TIMES`: disconnects a node and connects it again, several times.
-    pub(super) fn flap(&mut self, name: &str, span: &str, times: &str) -> Done {
+    pub(super) fn flap(&mut self, name: &str, span: &str, times: &str) -> CommandResult {
         let span = duration(span)?;
         let times: u32 = times.parse().map_err(|_| "how often?".to_owned())?;
         for _ in 0..times {

@@ -15,8 +15,8 @@ pub mod scenarios;
 pub mod workload;
 
 pub use cluster::Cluster;
-pub use cluster::node::Node;
-pub use cluster::pool::{Lent, Shared};
-pub use cluster::spec::{Program, Spec, Store};
+pub use cluster::node::ClusterNode;
+pub use cluster::pool::{BorrowedCluster, SharedCluster};
+pub use cluster::spec::{HaProgram, Spec, StoreSpec};
 pub use cluster::wait::until;
-pub use workload::{Verdict, Workload};
+pub use workload::{Workload, WorkloadVerdict};

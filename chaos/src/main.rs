@@ -11,19 +11,19 @@ use chaos::demo::{self, table};
 use chaos::drill::DrillArgs;
 use chaos::run::canary::CanaryArgs;
 use chaos::run::command::RunArgs;
-use chaos::{Program, Store, drill, replay, run};
+use chaos::{HaProgram, StoreSpec, drill, replay, run};
 use clap::{Parser, Subcommand};
 
 /// Runs clusters on one machine for demos, benchmarks and fault tests.
 #[derive(Debug, Parser)]
 #[command(version)]
-struct Cli {
+struct ChaosCli {
     #[command(subcommand)]
-    command: Command,
+    command: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum ChaosCommand {
     /// Shows three nodes behind HAProxy, with a writing client, in a live table.
     Demo {
         /// Run one failover only; the exit status says if it succeeded.
@@ -34,10 +34,10 @@ enum Command {
         record: Option<PathBuf>,
         /// The coordinator to show.
         #[arg(long, value_enum, default_value = "matriarch")]
-        program: Program,
+        program: HaProgram,
         /// The store of the cluster [default: embedded; etcd for Patroni]
         #[arg(long, value_enum)]
-        store: Option<Store>,
+        store: Option<StoreSpec>,
     },
     /// Measures clusters of matriarch and Patroni: what they cost, and the outages that the same
     /// faults cause for the same clients.
@@ -129,17 +129,17 @@ fn replay(files: &[PathBuf], show: usize) -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<ExitCode> {
-    obey(Cli::parse().command).await
+    obey(ChaosCli::parse().command).await
 }
 
-async fn obey(command: Command) -> anyhow::Result<ExitCode> {
+async fn obey(command: ChaosCommand) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Demo { once, record, program, store } => {
+        ChaosCommand::Demo { once, record, program, store } => {
             let store = store.unwrap_or(match program {
-                Program::Matriarch => Store::Embedded,
-                Program::Patroni => Store::Etcd,
+                HaProgram::Matriarch => StoreSpec::Embedded,
+                HaProgram::Patroni => StoreSpec::Etcd,
             });
-            if (program, store) == (Program::Patroni, Store::Embedded) {
+            if (program, store) == (HaProgram::Patroni, StoreSpec::Embedded) {
                 anyhow::bail!("Patroni keeps its records in etcd: leave --store out, or write --store etcd");
             }
             match once {
@@ -147,31 +147,31 @@ async fn obey(command: Command) -> anyhow::Result<ExitCode> {
                 false => table::watch(program, store).await,
             }?;
         }
-        Command::Bench(asked) => tokio::select! {
+        ChaosCommand::Bench(asked) => tokio::select! {
             done = bench::run(&asked) => done,
             _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted; everything is being stopped"),
         }?,
-        Command::Load { server, path, connections, seconds } => {
+        ChaosCommand::Load { server, path, connections, seconds } => {
             let load = load::run(server, &path, connections, Duration::from_secs(seconds)).await;
             println!("{}", serde_json::to_string(&load)?);
         }
-        Command::Run(asked) => return Ok(untried(run::command::run(&asked).await)),
-        Command::Canaries(asked) => return Ok(untried(run::canary::run(&asked).await)),
-        Command::Gitlab2017(asked) => {
+        ChaosCommand::Run(asked) => return Ok(untried(run::command::run(&asked).await)),
+        ChaosCommand::Canaries(asked) => return Ok(untried(run::canary::run(&asked).await)),
+        ChaosCommand::Gitlab2017(asked) => {
             drill::gitlab::run(&asked).await.map_err(|why| anyhow::anyhow!("{why:#}"))?;
         }
-        Command::List => print!("{}", run::command::list()),
-        Command::Report { file } => return Ok(untried(run::command::report(&file))),
-        Command::Knock { at } => {
+        ChaosCommand::List => print!("{}", run::command::list()),
+        ChaosCommand::Report { file } => return Ok(untried(run::command::report(&file))),
+        ChaosCommand::Knock { at } => {
             return Ok(if hosts::connect_probe::knock(at).await {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::from(1)
             });
         }
-        Command::Replay { files, show } => return Ok(replay(&files, show)),
-        Command::Relay { pairs } => relay::run(&pairs).await?,
-        Command::Reap { dir } => process::reap(&dir),
+        ChaosCommand::Replay { files, show } => return Ok(replay(&files, show)),
+        ChaosCommand::Relay { pairs } => relay::run(&pairs).await?,
+        ChaosCommand::Reap { dir } => process::reap(&dir),
     }
     Ok(ExitCode::SUCCESS)
 }

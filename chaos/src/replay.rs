@@ -12,13 +12,13 @@ use serde_json::Value;
 
 /// The part of a recorded line that is replayed.
 #[derive(Deserialize)]
-struct Line {
+struct ReplayLine {
     decision: RecordedDecision,
 }
 
 /// The result of a replay.
 #[derive(Debug, Default)]
-pub struct Replayed {
+pub struct ReplayResult {
     /// Number of decisions that were replayed.
     pub decisions: usize,
     /// Number of decisions that differ.
@@ -33,8 +33,8 @@ pub struct Replayed {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn run(paths: &[impl AsRef<Path>], show: usize) -> anyhow::Result<Replayed> {
-    let mut replayed = Replayed::default();
+pub fn run(paths: &[impl AsRef<Path>], show: usize) -> anyhow::Result<ReplayResult> {
+    let mut replayed = ReplayResult::default();
     for path in paths {
         for recording in recording::read(path.as_ref())? {
             replayed.add(&recording, show)?;
@@ -43,12 +43,12 @@ pub fn run(paths: &[impl AsRef<Path>], show: usize) -> anyhow::Result<Replayed> 
     Ok(replayed)
 }
 
-impl Replayed {
+impl ReplayResult {
     fn add(&mut self, recording: &Recording, show: usize) -> anyhow::Result<()> {
         let Recording { file, header, decisions, torn } = recording;
         self.torn += torn;
         for (number, entry, line) in decisions {
-            let Line { decision: recorded } = serde_json::from_str(line).with_context(|| {
+            let ReplayLine { decision: recorded } = serde_json::from_str(line).with_context(|| {
                 format!(
                     "line {number} of {} holds a decision as matriarch {} saw it, which this program ({}) cannot read: \
                      replay it with the matriarch-chaos of that version",

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use packages::Need;
+use packages::RequiredProgram;
 
 /// The space that the build and the demo take, in MB.
 const SPACE: u64 = 3000;
@@ -39,10 +39,11 @@ fn ready() -> io::Result<()> {
         }
     }
     let found = [
-        (Need::Postgres, packages::find_postgres().is_some()),
-        (Need::Haproxy, packages::find("haproxy").is_some()),
+        (RequiredProgram::Postgres, packages::find_postgres().is_some()),
+        (RequiredProgram::Haproxy, packages::find("haproxy").is_some()),
     ];
-    let missing: Vec<Need> = found.into_iter().filter(|(_, there)| !there).map(|(need, _)| need).collect();
+    let missing: Vec<RequiredProgram> =
+        found.into_iter().filter(|(_, there)| !there).map(|(need, _)| need).collect();
     if !missing.is_empty() {
         packages::install(&missing)?;
     }

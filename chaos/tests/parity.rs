@@ -16,20 +16,20 @@ const SCENARIOS: (&str, &str) =
 
 /// One line of the table.
 #[derive(Debug, PartialEq, Eq)]
-struct Row {
+struct ParityRow {
     number: u16,
     status: String,
     tests: Vec<String>,
 }
 
 /// Returns the rows of the table, and a problem for each line that only looks like a row.
-fn rows(page: &str) -> (Vec<Row>, Vec<String>) {
+fn rows(page: &str) -> (Vec<ParityRow>, Vec<String>) {
     let (mut rows, mut problems) = (Vec::new(), Vec::new());
     for line in page.lines().filter(|line| line.starts_with("| P")) {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
         let number = cells[0].strip_prefix('P').filter(|digits| digits.len() == 3);
         match (number.and_then(|digits| digits.parse().ok()), cells.as_slice()) {
-            (Some(number), [_, feature, status, tests]) if !feature.is_empty() => rows.push(Row {
+            (Some(number), [_, feature, status, tests]) if !feature.is_empty() => rows.push(ParityRow {
                 number,
                 status: (*status).to_owned(),
                 tests: tests.split('`').skip(1).step_by(2).map(str::to_owned).collect(),
@@ -56,7 +56,7 @@ fn problems(page: &str, required: &BTreeSet<u16>, read: &dyn Fn(&str) -> Option<
     problems
 }
 
-fn wrong_status(row: &Row) -> Option<String> {
+fn wrong_status(row: &ParityRow) -> Option<String> {
     let explained = |rest: &str| rest.strip_prefix(": ").is_some_and(|why| why.len() >= 10);
     if row.status == "yes" {
         return row.tests.is_empty().then(|| "yes without a test".to_owned());

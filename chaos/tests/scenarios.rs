@@ -97,7 +97,7 @@ fn every_reason_is_shown_by_a_scenario() {
 }
 
 #[test]
-fn what_lives_by_chance_do_not_show_its_scenario_does() {
+fn reasons_that_random_runs_lack_have_a_scenario() {
     for (reason, _, scenario) in ELSEWHERE {
         assert!(shown()[reason].iter().any(|name| name == scenario), "{scenario} does not show {reason}");
     }
@@ -112,7 +112,7 @@ fn a_reason_that_no_scenario_shows_is_found() {
 
 /// `MATRIARCH_SEED=n` runs one seed and prints its transcript. `MATRIARCH_SEEDS=n` runs n seeds.
 #[test]
-fn whatever_befalls_a_cluster_its_promises_hold() {
+fn the_invariants_hold_under_random_faults() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let one = number("MATRIARCH_SEED");
     let seeds = match one {
@@ -176,7 +176,7 @@ fn every_checker_fires() {
 
 /// Each row of the book's page names faults that are found, or says what else finds the bug.
 #[test]
-fn every_known_bug_is_planted_or_said_why_not() {
+fn every_known_bug_is_injected_or_has_a_reason() {
     let planted: Vec<String> = PLANTED.iter().map(|(fault, ..)| format!("{fault:?}")).collect();
     let rows = include_str!("../../docs/src/reference/known-bugs.md").lines();
     let rows: Vec<&str> = rows.filter(|line| line.starts_with("| B") && !line.starts_with("| Bug")).collect();

@@ -385,7 +385,7 @@ fn only_tests_panic() {
 }
 
 #[test]
-fn no_file_names_somebodys_machine() {
+fn no_file_names_a_path_of_one_machine() {
     complain(|_, text| names_no_place(text));
     for place in PLACES {
         assert_eq!(names_no_place(&format!("see {place}x")).len(), 1, "{place}");

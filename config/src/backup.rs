@@ -9,7 +9,7 @@ use croner::Cron;
 use jiff::ZonedDateTime;
 
 use crate::problem::Problem;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::{quantity, read};
 
 /// When a full backup is made, if the settings do not say it: each night at 2 o'clock.
@@ -22,15 +22,15 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The backups of a cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Backup {
+pub struct BackupConfig {
     /// The storage.
     pub repository: Repository,
     /// The times of full backups.
-    pub schedule: Schedule,
+    pub schedule: CronSchedule,
     /// The times of incremental backups, if there are any.
-    pub incremental_schedule: Option<Schedule>,
+    pub incremental_schedule: Option<CronSchedule>,
     /// The times at which the backups are verified.
-    pub verify_schedule: Schedule,
+    pub verify_schedule: CronSchedule,
     /// How long a full backup is kept, with the WAL since then. At least one is always kept.
     pub retention: Duration,
     /// A file on each host with the keys of the storage, in the format of pgBackRest.
@@ -55,9 +55,9 @@ pub enum Repository {
 
 /// Times in the syntax of cron: minute, hour, day of the month, month, day of the week.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Schedule(Cron);
+pub struct CronSchedule(Cron);
 
-impl Schedule {
+impl CronSchedule {
     fn read(text: &str) -> Option<Self> {
         Cron::from_str(text).ok().map(Self)
     }
@@ -80,16 +80,16 @@ impl Repository {
     }
 }
 
-impl Backup {
+impl BackupConfig {
     /// Reads the section. `None` if there is no repository, or if it is wrong.
-    pub(crate) fn read(document: &Node) -> Option<Self> {
+    pub(crate) fn read(document: &YamlNode) -> Option<Self> {
         let text = |key: &str| read::text(document, &format!("backup.{key}"));
-        let schedule = |key: &str| text(key).and_then(|text| Schedule::read(&text));
+        let schedule = |key: &str| text(key).and_then(|text| CronSchedule::read(&text));
         Some(Self {
             repository: Repository::read(&text("repository")?)?,
-            schedule: schedule("schedule").or_else(|| Schedule::read(NIGHTLY))?,
+            schedule: schedule("schedule").or_else(|| CronSchedule::read(NIGHTLY))?,
             incremental_schedule: schedule("incremental_schedule"),
-            verify_schedule: schedule("verify_schedule").or_else(|| Schedule::read(VERIFY))?,
+            verify_schedule: schedule("verify_schedule").or_else(|| CronSchedule::read(VERIFY))?,
             retention: read::seconds(document, "backup.retention").unwrap_or(DAY * 14).max(DAY),
             credentials_file: text("credentials_file").map(PathBuf::from),
             options: read::texts(document, "backup.options").into_iter().collect(),
@@ -136,7 +136,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Returns the wrong values of the section.
-pub(crate) fn problems(document: &Node) -> Vec<Problem> {
+pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
     let given = |key: &str| {
         let path = format!("backup.{key}");
         Some((document.at(&path)?.place.clone(), read::text(document, &path)?, path))
@@ -144,7 +144,7 @@ pub(crate) fn problems(document: &Node) -> Vec<Problem> {
     let mut problems = Vec::new();
     for key in ["schedule", "incremental_schedule", "verify_schedule"] {
         if let Some((place, text, path)) = given(key)
-            && Schedule::read(&text).is_none()
+            && CronSchedule::read(&text).is_none()
         {
             let advice =
                 "write minute, hour, day, month and weekday, such as \"0 2 * * *\" for each night at 2:00";
@@ -178,11 +178,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::problem::Place;
+    use crate::problem::ValueOrigin;
 
-    fn read(section: &serde_json::Value) -> (Option<Backup>, Vec<String>) {
-        let tree = Node::from_json(&json!({"backup": section}), &Place::Document);
-        (Backup::read(&tree), problems(&tree).iter().map(ToString::to_string).collect())
+    fn read(section: &serde_json::Value) -> (Option<BackupConfig>, Vec<String>) {
+        let tree = YamlNode::from_json(&json!({"backup": section}), &ValueOrigin::Document);
+        (BackupConfig::read(&tree), problems(&tree).iter().map(ToString::to_string).collect())
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
                 "backup": {"repository": "/backups"},
                 "postgresql": {"parameters": {"archive_mode": off}},
             });
-            let problems = problems(&Node::from_json(&document, &Place::Document));
+            let problems = problems(&YamlNode::from_json(&document, &ValueOrigin::Document));
             assert!(problems.len() == 1 && problems[0].path == ARCHIVE_MODE, "{problems:?}");
         }
     }
@@ -217,7 +217,7 @@ mod tests {
     fn the_archive_needs_no_other_setting() {
         let (mut parameters, mut recovery) = (BTreeMap::new(), BTreeMap::new());
         parameters.insert("archive_timeout".to_owned(), "5min".to_owned());
-        Backup::add_parameters(Path::new("/my data/100%"), "demo", &mut parameters, &mut recovery);
+        BackupConfig::add_parameters(Path::new("/my data/100%"), "demo", &mut parameters, &mut recovery);
         assert_eq!(parameters["archive_timeout"], "5min");
         let archive =
             "pgbackrest --config='/my data/100%%.backup/pgbackrest.conf' --stanza=demo archive-push %p";

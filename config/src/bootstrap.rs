@@ -5,13 +5,13 @@ use serde_json::Value;
 
 use crate::custom_methods::CustomMethod;
 use crate::problem::Problem;
-use crate::program_arguments::{Arguments, Tool};
+use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// How the first member gets its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Method {
+pub enum BootstrapMethod {
     /// A new, empty Postgres.
     Initdb,
     /// A command of the operator. If it fails, no other method is used.
@@ -20,33 +20,35 @@ pub enum Method {
 
 /// The settings for creating a new cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Bootstrap {
+pub struct BootstrapConfig {
     /// The dynamic configuration as written, if given.
     pub dcs: Option<Value>,
     /// How the first member gets its data.
-    pub method: Method,
+    pub method: BootstrapMethod,
     /// Arguments for initdb.
-    pub initdb: Arguments,
+    pub initdb: ToolArguments,
     /// Lines appended to pg_hba.conf.
     pub pg_hba: Vec<String>,
     /// A command that runs once after the bootstrap (`post_bootstrap`, `post_init`).
     pub post_bootstrap: Option<String>,
 }
 
-impl Bootstrap {
-    pub(crate) fn from_tree(tree: &Node, problems: &mut Vec<Problem>) -> Self {
+impl BootstrapConfig {
+    pub(crate) fn from_tree(tree: &YamlNode, problems: &mut Vec<Problem>) -> Self {
         let initdb = tree.at("bootstrap.initdb").map(|node| {
-            let (arguments, refused) = Arguments::read(node, "bootstrap.initdb", Tool::Initdb);
+            let (arguments, refused) = ToolArguments::read(node, "bootstrap.initdb", PostgresTool::Initdb);
             problems.extend(refused);
             arguments
         });
         let method = match read::text(tree, "bootstrap.method") {
-            Some(name) if name != "initdb" => Method::Custom(CustomMethod::bootstrap(tree, name, problems)),
-            _ => Method::Initdb,
+            Some(name) if name != "initdb" => {
+                BootstrapMethod::Custom(CustomMethod::bootstrap(tree, name, problems))
+            }
+            _ => BootstrapMethod::Initdb,
         };
         Self {
             dcs: tree.at("bootstrap").map(|_| {
-                let document = tree.at("bootstrap.dcs").map(Node::to_json).filter(Value::is_object);
+                let document = tree.at("bootstrap.dcs").map(YamlNode::to_json).filter(Value::is_object);
                 document.unwrap_or_else(|| Value::Object(serde_json::Map::new()))
             }),
             method,

@@ -1,18 +1,18 @@
 //! Checks a configuration against the table of keys: unknown keys, wrong types, and keys without
 //! effect. Each key is reported at most once.
 
-use crate::keys::{self, Acts, Key, Reach};
+use crate::keys::{self, ConfigKey, KeyEffect, KeyScope};
 use crate::managed_parameters;
 use crate::misplaced;
 use crate::problem::{Problem, Severity};
 use crate::quantity;
 use crate::timing;
-use crate::tree::{Entry, Node, Shape};
-use crate::value_type::Kind;
+use crate::tree::{YamlEntry, YamlNode, YamlValue};
+use crate::value_type::ValueType;
 
 /// The kind of document to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Document {
+pub(crate) enum DocumentKind {
     /// A node's own file and environment.
     Local,
     /// The settings of the cluster, in `bootstrap.dcs`.
@@ -21,15 +21,15 @@ pub(crate) enum Document {
     Store,
 }
 
-impl Document {
+impl DocumentKind {
     pub(crate) fn prefix(self) -> &'static str {
         if self == Self::Bootstrap { "bootstrap.dcs." } else { "" }
     }
 
-    fn holds(self, reach: Reach) -> bool {
+    fn holds(self, reach: KeyScope) -> bool {
         match self {
-            Self::Local => reach != Reach::Dynamic,
-            Self::Bootstrap | Self::Store => reach != Reach::Local,
+            Self::Local => reach != KeyScope::Dynamic,
+            Self::Bootstrap | Self::Store => reach != KeyScope::Local,
         }
     }
 
@@ -40,7 +40,7 @@ impl Document {
 }
 
 /// The result of a check.
-pub(crate) struct Checked {
+pub(crate) struct CheckedDocument {
     pub(crate) problems: Vec<Problem>,
     /// The paths of values with a wrong type.
     pub(crate) wrong: Vec<Vec<String>>,
@@ -49,21 +49,21 @@ pub(crate) struct Checked {
 }
 
 /// Checks the whole tree. `free` lists sections whose names the operator chooses (methods).
-pub(crate) fn check(tree: &Node, document: Document, free: &[String]) -> Checked {
-    let found = Checked { problems: Vec::new(), wrong: Vec::new(), unsafe_to_ignore: Vec::new() };
-    let mut walk = Walk { document, free, found };
+pub(crate) fn check(tree: &YamlNode, document: DocumentKind, free: &[String]) -> CheckedDocument {
+    let found = CheckedDocument { problems: Vec::new(), wrong: Vec::new(), unsafe_to_ignore: Vec::new() };
+    let mut walk = DocumentChecker { document, free, found };
     walk.section(tree, &mut Vec::new());
     walk.found
 }
 
-struct Walk<'a> {
-    document: Document,
+struct DocumentChecker<'a> {
+    document: DocumentKind,
     free: &'a [String],
-    found: Checked,
+    found: CheckedDocument,
 }
 
-impl<'a> Walk<'a> {
-    fn section(&mut self, node: &'a Node, path: &mut Vec<&'a str>) {
+impl<'a> DocumentChecker<'a> {
+    fn section(&mut self, node: &'a YamlNode, path: &mut Vec<&'a str>) {
         for entry in node.entries() {
             path.push(&entry.key);
             self.entry(entry, path);
@@ -71,24 +71,24 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn entry(&mut self, entry: &'a Entry, path: &mut Vec<&'a str>) {
+    fn entry(&mut self, entry: &'a YamlEntry, path: &mut Vec<&'a str>) {
         let node = &entry.node;
         let written = format!("{}{}", self.document.prefix(), path.join("."));
-        if node.shape == Shape::Null || self.free.contains(&path.join(".")) {
+        if node.shape == YamlValue::Null || self.free.contains(&path.join(".")) {
             return;
         }
         let canonical = canonical(path);
         if let Some(key) = keys::find(&canonical) {
             self.known(entry, key, path, &written);
-            if key.kind == Kind::Dynamic {
-                let shared = check(node, Document::Bootstrap, self.free);
+            if key.kind == ValueType::Dynamic {
+                let shared = check(node, DocumentKind::Bootstrap, self.free);
                 self.found.problems.extend(shared.problems);
                 self.found.unsafe_to_ignore.extend(shared.unsafe_to_ignore);
             }
         } else if keys::is_section(&canonical) {
             match &node.shape {
-                Shape::Map(_) => self.section(node, path),
-                _ => self.wrong_kind(node, path, &written, Kind::Section),
+                YamlValue::Map(_) => self.section(node, path),
+                _ => self.wrong_kind(node, path, &written, ValueType::Section),
             }
         } else {
             let advice = self.unknown(path, &canonical, node, &written);
@@ -102,7 +102,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns advice for an unknown key.
-    fn unknown(&mut self, path: &[&str], canonical: &[&str], node: &Node, written: &str) -> String {
+    fn unknown(&mut self, path: &[&str], canonical: &[&str], node: &YamlNode, written: &str) -> String {
         let prefix = self.document.prefix();
         let nearest = keys::nearest(canonical).map(|name| {
             let name = if path.first() == Some(&"etcd") { name.replacen("etcd3", "etcd", 1) } else { name };
@@ -136,7 +136,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn known(&mut self, entry: &'a Entry, key: &Key, path: &[&str], written: &str) {
+    fn known(&mut self, entry: &'a YamlEntry, key: &ConfigKey, path: &[&str], written: &str) {
         if !self.document.holds(key.reach) {
             self.found.problems.push(elsewhere(entry, key, written));
             if misplaced::promises(key.path, &entry.node) {
@@ -154,12 +154,12 @@ impl<'a> Walk<'a> {
             _ => {}
         }
         // Do not check the value of a key without effect.
-        let acts = !matches!(key.acts, Acts::Never(_));
+        let acts = !matches!(key.acts, KeyEffect::Never(_));
         if let Some((part, name)) = key.kind.culprit(&entry.node).filter(|_| acts) {
             match name {
                 Some(name) => {
                     let path = [path, &[name]].concat();
-                    self.wrong_kind(part, &path, &format!("{written}.{name}"), Kind::Text);
+                    self.wrong_kind(part, &path, &format!("{written}.{name}"), ValueType::Text);
                 }
                 None => self.wrong_kind(part, path, written, key.kind),
             }
@@ -169,17 +169,17 @@ impl<'a> Walk<'a> {
             return;
         }
         let (found, advice) = match key.acts {
-            Acts::Now => return,
-            Acts::Later => {
+            KeyEffect::Now => return,
+            KeyEffect::Later => {
                 ("is known, but matriarch does not act on it yet", "nothing follows from it on this node")
             }
-            Acts::Never(why) => ("has no effect", why),
+            KeyEffect::Never(why) => ("has no effect", why),
         };
         self.found.problems.push(Problem::warning(&entry.node.place, written, found, advice));
     }
 
     /// Reports a placeholder that `patroni --generate-sample-config` has written.
-    fn placeholder(&mut self, entry: &Entry, key: &Key, path: &[&str], written: &str) {
+    fn placeholder(&mut self, entry: &YamlEntry, key: &ConfigKey, path: &[&str], written: &str) {
         let advice = format!("write {}", key.kind.wanted());
         let mut problem =
             Problem::error(&entry.node.place, written, "is still the placeholder #FIXME", advice);
@@ -188,8 +188,8 @@ impl<'a> Walk<'a> {
         self.found.wrong.push(path.iter().map(|part| (*part).to_owned()).collect());
     }
 
-    fn wrong_kind(&mut self, node: &Node, path: &[&str], written: &str, kind: Kind) {
-        let hidden = kind.is_secret() || kind == Kind::Section;
+    fn wrong_kind(&mut self, node: &YamlNode, path: &[&str], written: &str, kind: ValueType) {
+        let hidden = kind.is_secret() || kind == ValueType::Section;
         let found = match (&node.shape, hidden) {
             _ if kind.wrong_port(node).is_some() => {
                 format!(
@@ -198,7 +198,7 @@ impl<'a> Walk<'a> {
                     kind.wrong_port(node).unwrap_or_default()
                 )
             }
-            (Shape::Text { .. }, true) => format!("is text, not {}", kind.article()),
+            (YamlValue::Text { .. }, true) => format!("is text, not {}", kind.article()),
             _ => format!("is {}, not {}", node.shown(), kind.article()),
         };
         let mut advice = format!("write {}", kind.wanted());
@@ -210,7 +210,7 @@ impl<'a> Walk<'a> {
         if path == ["ttl"] {
             advice.extend(node.as_text().and_then(timing::too_short));
         }
-        if self.document == Document::Store {
+        if self.document == DocumentKind::Store {
             advice.push_str("; until then its last good value stays in force");
         }
         let mut problem = Problem::error(&node.place, written, found, advice);
@@ -229,9 +229,9 @@ fn canonical<'p>(path: &[&'p str]) -> Vec<&'p str> {
     canonical
 }
 
-fn elsewhere(entry: &Entry, key: &Key, written: &str) -> Problem {
+fn elsewhere(entry: &YamlEntry, key: &ConfigKey, written: &str) -> Problem {
     match key.reach {
-        Reach::Dynamic => Problem::warning(
+        KeyScope::Dynamic => Problem::warning(
             &entry.place,
             written,
             "is a setting of the whole cluster and is ignored in a node's file",
@@ -240,7 +240,7 @@ fn elsewhere(entry: &Entry, key: &Key, written: &str) -> Problem {
                 key.path
             ),
         ),
-        Reach::Local | Reach::Both => Problem::warning(
+        KeyScope::Local | KeyScope::Both => Problem::warning(
             &entry.place,
             written,
             "is a setting of each node and is ignored here",
@@ -250,11 +250,12 @@ fn elsewhere(entry: &Entry, key: &Key, written: &str) -> Problem {
 }
 
 /// Returns true if the value is the default or empty, so that ignoring it changes nothing.
-pub(crate) fn says_nothing(node: &Node, key: &Key) -> bool {
+pub(crate) fn says_nothing(node: &YamlNode, key: &ConfigKey) -> bool {
     let Some(text) = node.as_text() else {
-        return node.as_list().is_some_and(<[Node]>::is_empty)
-            || (matches!(node.shape, Shape::Map(_)) && node.entries().is_empty());
+        return node.as_list().is_some_and(<[YamlNode]>::is_empty)
+            || (matches!(node.shape, YamlValue::Map(_)) && node.entries().is_empty());
     };
-    let off = matches!(key.kind, Kind::Bool | Kind::BoolOr(_)) && quantity::boolean(text) == Some(false);
+    let off =
+        matches!(key.kind, ValueType::Bool | ValueType::BoolOr(_)) && quantity::boolean(text) == Some(false);
     off || text == key.default || text.is_empty()
 }

@@ -2,17 +2,17 @@
 //! cannot read.
 
 use crate::problem::Problem;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::{hba, managed_parameters, postgres_parameters};
 
 const ROLES: [&str; 4] = ["", "_primary", "_replica", "_standby_leader"];
 
 /// All values below `base` (for example `postgresql`) that Postgres cannot read.
-pub(crate) fn problems(tree: &Node, base: &str) -> Vec<Problem> {
+pub(crate) fn problems(tree: &YamlNode, base: &str) -> Vec<Problem> {
     let mut problems = Vec::new();
     let sections = ROLES.iter().map(|role| format!("{base}.parameters{role}"));
     for path in sections.chain([format!("{base}.recovery_conf")]) {
-        for entry in tree.at(&path).map(Node::entries).unwrap_or_default() {
+        for entry in tree.at(&path).map(YamlNode::entries).unwrap_or_default() {
             let Some(value) = entry.node.as_text() else { continue };
             // Parameters that matriarch sets itself were already reported.
             if managed_parameters::find(&entry.key.to_ascii_lowercase())
@@ -40,7 +40,7 @@ pub(crate) fn problems(tree: &Node, base: &str) -> Vec<Problem> {
     }
     for role in ROLES {
         let path = format!("{base}.pg_hba{role}");
-        let lines = tree.at(&path).and_then(Node::as_list).unwrap_or_default();
+        let lines = tree.at(&path).and_then(YamlNode::as_list).unwrap_or_default();
         for (index, line) in lines.iter().enumerate() {
             if let Some(found) = line.as_text().and_then(hba::refusal) {
                 let found = format!("cannot be read by Postgres: line {} {found}", index + 1);

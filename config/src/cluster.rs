@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::check::{self, Checked, Document};
-use crate::problem::{Place, Problem, Severity};
-use crate::tree::Node;
+use crate::check::{self, CheckedDocument, DocumentKind};
+use crate::problem::{Problem, Severity, ValueOrigin};
+use crate::tree::YamlNode;
 use crate::{PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig};
 use crate::{backup, check_postgresql, load, quantity, read, slots, standby, timing};
 
@@ -162,12 +162,13 @@ impl ClusterConfig {
         if !document.is_object() {
             let found = "is not a JSON object, so nothing in it can be used";
             let advice = "the last good settings stay in force; repair it with matriarchctl edit-config";
-            let problem = Problem::warning(&Place::Document, "", found, advice);
+            let problem = Problem::warning(&ValueOrigin::Document, "", found, advice);
             return (Self { document: document.clone(), ..last_good.clone() }, vec![problem]);
         }
-        let mut tree = Node::from_json(document, &Place::Document);
-        let Checked { mut problems, wrong, .. } = check::check(&tree, Document::Store, &load::methods(&tree));
-        let good = Node::from_json(&last_good.in_force, &Place::Document);
+        let mut tree = YamlNode::from_json(document, &ValueOrigin::Document);
+        let CheckedDocument { mut problems, wrong, .. } =
+            check::check(&tree, DocumentKind::Store, &load::methods(&tree));
+        let good = YamlNode::from_json(&last_good.in_force, &ValueOrigin::Document);
         for path in &wrong {
             tree.settle(path, &good);
         }
@@ -188,15 +189,16 @@ impl ClusterConfig {
     /// Warns about a short `ttl`, if it causes problems with this store.
     #[must_use]
     pub fn short_ttl(&self, store: &StoreConfig) -> Option<Problem> {
-        timing::short_ttl(self.ttl, store.is_embedded(), &Place::Document, "ttl")
+        timing::short_ttl(self.ttl, store.is_embedded(), &ValueOrigin::Document, "ttl")
     }
 
     /// Returns known settings in `document` with invalid values. Such a document should not be
     /// written to the store.
     #[must_use]
     pub fn wrong_values(document: &Value) -> Vec<Problem> {
-        let tree = Node::from_json(document, &Place::Document);
-        let Checked { mut problems, .. } = check::check(&tree, Document::Bootstrap, &load::methods(&tree));
+        let tree = YamlNode::from_json(document, &ValueOrigin::Document);
+        let CheckedDocument { mut problems, .. } =
+            check::check(&tree, DocumentKind::Bootstrap, &load::methods(&tree));
         problems.extend(slots::problems(&tree));
         problems.extend(backup::problems(&tree));
         problems.extend(check_postgresql::problems(&tree, "postgresql"));
@@ -220,7 +222,7 @@ impl ClusterConfig {
     }
 
     /// Reads a tree in which all values have the right type.
-    pub(crate) fn read(tree: &Node) -> Self {
+    pub(crate) fn read(tree: &YamlNode) -> Self {
         let default = Self::default();
         let seconds = |names: [&str; 2], default: Duration| {
             names.iter().find_map(|name| read::seconds(tree, name)).unwrap_or(default)

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_commands_is_known() {
+    fn settings_that_run_commands_are_known() {
         for path in [
             "postgresql.parameters.archive_command",
             "postgresql.parameters.Restore_Command",

@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::check::{self, Document};
+use crate::check::{self, DocumentKind};
 use crate::environment;
 use crate::legacy;
 use crate::load;
-use crate::problem::{Place, Problem, Problems, Severity};
+use crate::problem::{Problem, Problems, Severity, ValueOrigin};
 use crate::read;
-use crate::rest::Ctl;
-use crate::tree::Node;
+use crate::rest::CtlSection;
+use crate::tree::YamlNode;
 use crate::{Address, StoreConfig};
 
 /// How the command line program connects to a cluster.
@@ -23,7 +23,7 @@ pub struct CtlConfig {
     /// The store.
     pub store: StoreConfig,
     /// Settings for REST requests.
-    pub ctl: Ctl,
+    pub ctl: CtlSection,
     /// The REST URL of the node to which this file belongs, without a path.
     pub own_api: Option<String>,
     /// The file in which that node's daemon saves the secret of the members.
@@ -57,7 +57,7 @@ pub fn load_ctl(
     let file = match named {
         Some(file) if file.try_exists().unwrap_or(true) => Some(file),
         Some(file) => {
-            let place = Place::Whole(std::sync::Arc::new(file));
+            let place = ValueOrigin::Whole(std::sync::Arc::new(file));
             let advice = "check the path given by -c or PATRONICTL_CONFIG_FILE";
             return Err(Problem::error(&place, "", "there is no such file", advice).into());
         }
@@ -71,11 +71,11 @@ pub fn load_ctl(
     let mut tree = match tree {
         Ok(tree) => tree,
         // Without a configuration, use the defaults.
-        Err(_) if file.is_none() => Node::empty(),
+        Err(_) if file.is_none() => YamlNode::empty(),
         Err(problem) => return Err(problem.into()),
     };
     legacy::rename(&mut tree);
-    problems.extend(check::check(&tree, Document::Local, &load::methods(&tree)).problems);
+    problems.extend(check::check(&tree, DocumentKind::Local, &load::methods(&tree)).problems);
     problems.retain(|p| p.path.split('.').next().is_some_and(|first| SECTIONS.contains(&first)));
     problems.extend(unreadable);
     legacy::one_etcd(&mut tree);
@@ -87,7 +87,7 @@ pub fn load_ctl(
             Some(_) => StoreConfig::on_this_machine(&mut Vec::new()),
             None => StoreConfig::on_this_machine(&mut problems),
         }),
-        ctl: Ctl::from_tree(&tree),
+        ctl: CtlSection::from_tree(&tree),
         own_api: own_api(&tree),
         secret_file: read::path(&tree, "postgresql.data_dir").map(|data_dir| {
             let mut name = data_dir.components().collect::<PathBuf>().into_os_string();
@@ -114,7 +114,7 @@ impl CtlConfig {
     /// # Errors
     /// What is wrong with the URL.
     fn use_url(&mut self, url: &str) -> Result<(), Problem> {
-        let place = Place::Variable("DCS_URL".into());
+        let place = ValueOrigin::Variable("DCS_URL".into());
         let wrong = |found: String| {
             let advice = "write for example etcd3://10.0.0.1:2379 or etcd3://10.0.0.1:2379/service";
             Problem::error(&place, "", found, advice)
@@ -151,14 +151,14 @@ fn node_file(file: &Path, unreadable: &mut Option<Problem>) -> Option<PathBuf> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
         Err(error) => error,
     };
-    let place = Place::Whole(std::sync::Arc::new(file.to_owned()));
+    let place = ValueOrigin::Whole(std::sync::Arc::new(file.to_owned()));
     let advice = "run matriarchctl as the user of Postgres: sudo -u postgres matriarchctl";
     let found = format!("the file cannot be read: {error}");
     *unreadable = Some(Problem::warning(&place, "", found, advice));
     None
 }
 
-fn own_api(tree: &Node) -> Option<String> {
+fn own_api(tree: &YamlNode) -> Option<String> {
     let written =
         read::text(tree, "restapi.connect_address").or_else(|| read::text(tree, "restapi.listen"))?;
     let mut address = Address::parse_own(&written)?;

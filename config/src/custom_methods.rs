@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::problem::Problem;
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// A command that fills a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl ReplicaMethod {
     }
 
     /// The method with this name. Without its own section, the name is also the command.
-    pub(crate) fn read(merged: &Node, name: &str) -> Self {
+    pub(crate) fn read(merged: &YamlNode, name: &str) -> Self {
         if name == "basebackup" {
             return Self::Basebackup;
         }
@@ -75,7 +75,7 @@ impl ReplicaMethod {
 
 impl CustomMethod {
     /// Reads the section `bootstrap.NAME`.
-    pub(crate) fn bootstrap(tree: &Node, name: String, problems: &mut Vec<Problem>) -> Self {
+    pub(crate) fn bootstrap(tree: &YamlNode, name: String, problems: &mut Vec<Problem>) -> Self {
         let path = format!("bootstrap.{name}");
         let command = read::text(tree, &format!("{path}.command")).unwrap_or_else(|| {
             problems.push(Problem::error(
@@ -107,8 +107,8 @@ impl CustomMethod {
     }
 }
 
-fn arguments(tree: &Node, path: &str, hidden: &[&str]) -> Vec<String> {
-    let given = tree.at(path).map(Node::entries).unwrap_or_default();
+fn arguments(tree: &YamlNode, path: &str, hidden: &[&str]) -> Vec<String> {
+    let given = tree.at(path).map(YamlNode::entries).unwrap_or_default();
     given
         .iter()
         .filter(|entry| !hidden.contains(&entry.key.as_str()))

@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use crate::keys::{self, Reach};
-use crate::problem::{Place, Problem};
-use crate::tree::{Node, Shape};
-use crate::value_type::Kind;
-use crate::yaml::{self, Source};
+use crate::keys::{self, KeyScope};
+use crate::problem::{Problem, ValueOrigin};
+use crate::tree::{YamlNode, YamlValue};
+use crate::value_type::ValueType;
+use crate::yaml::{self, YamlSource};
 
 /// The settings from the environment.
 pub(crate) struct Environment {
-    pub(crate) tree: Node,
+    pub(crate) tree: YamlNode,
     /// `PATRONI_CONFIGURATION`, used if there is no file.
     pub(crate) whole: Option<String>,
     pub(crate) consumed: Vec<String>,
@@ -162,7 +162,7 @@ pub fn process_environment() -> impl Iterator<Item = (String, String)> {
 /// Reads the environment. Unknown variables are ignored.
 pub(crate) fn read(variables: impl Iterator<Item = (String, String)>) -> Environment {
     let mut found = Environment {
-        tree: Node::empty(),
+        tree: YamlNode::empty(),
         whole: None,
         consumed: Vec::new(),
         problems: Vec::new(),
@@ -196,7 +196,7 @@ impl Environment {
         let service = name.ends_with("_PORT") && value.starts_with("tcp://");
         // An empty variable is ignored, as in Patroni.
         if !value.is_empty() && !service {
-            let place = Place::Variable(Arc::from(name.as_str()));
+            let place = ValueOrigin::Variable(Arc::from(name.as_str()));
             match self.node(&path, value, &place) {
                 Ok(node) => self.tree.put(&path, node),
                 Err(problem) => self.problems.push(problem),
@@ -205,7 +205,7 @@ impl Environment {
         self.consumed.push(name);
     }
 
-    fn node(&self, path: &str, value: &str, place: &Place) -> Result<Node, Problem> {
+    fn node(&self, path: &str, value: &str, place: &ValueOrigin) -> Result<YamlNode, Problem> {
         let parts: Vec<&str> = path.split('.').collect();
         let normal: Vec<&str> = match parts.split_first() {
             Some((&"etcd", rest)) => [&["etcd3"], rest].concat(),
@@ -213,21 +213,27 @@ impl Environment {
         };
         let kind = keys::find(&normal).map(|key| key.kind);
         match kind {
-            Some(Kind::Texts | Kind::Section) => inline(value, '{', '}', path, place),
+            Some(ValueType::Texts | ValueType::Section) => inline(value, '{', '}', path, place),
             // "%(message)s" is a template. Everything else is a list of fields.
-            Some(Kind::Format) if !value.contains("%(") => inline(value, '[', ']', path, place),
+            Some(ValueType::Format) if !value.contains("%(") => inline(value, '[', ']', path, place),
             // Lists may have quotes and brackets. If the text is not a YAML list, it is split at
             // commas.
-            Some(Kind::Names | Kind::Lines) if value.contains(['[', '\n', '\'', '"']) => {
-                Ok(inline(value, '[', ']', path, place).unwrap_or_else(|_| Node::text(place, value)))
+            Some(ValueType::Names | ValueType::Lines) if value.contains(['[', '\n', '\'', '"']) => {
+                Ok(inline(value, '[', ']', path, place).unwrap_or_else(|_| YamlNode::text(place, value)))
             }
-            _ => Ok(Node::text(place, value)),
+            _ => Ok(YamlNode::text(place, value)),
         }
     }
 }
 
 /// Parses YAML in a variable, with or without brackets.
-fn inline(value: &str, open: char, close: char, path: &str, place: &Place) -> Result<Node, Problem> {
+fn inline(
+    value: &str,
+    open: char,
+    close: char,
+    path: &str,
+    place: &ValueOrigin,
+) -> Result<YamlNode, Problem> {
     let trimmed = value.trim();
     let block = open == '[' && trimmed.starts_with('-');
     let text = if block || trimmed.starts_with(open) || (open == '[' && trimmed.contains(open)) {
@@ -235,15 +241,15 @@ fn inline(value: &str, open: char, close: char, path: &str, place: &Place) -> Re
     } else {
         format!("{open}{trimmed}{close}")
     };
-    let Place::Variable(name) = place else { return Ok(Node::text(place, value)) };
+    let ValueOrigin::Variable(name) = place else { return Ok(YamlNode::text(place, value)) };
     let unreadable = || {
         let found = format!("cannot be read from {name}");
         let advice = if open == '{' { "write {name: value, name: value}" } else { "write [one, two]" };
         Problem::error(place, path, found, advice)
     };
-    let (node, _) = yaml::parse(&text, &Source::Variable(name.clone())).map_err(|_| unreadable())?;
+    let (node, _) = yaml::parse(&text, &YamlSource::Variable(name.clone())).map_err(|_| unreadable())?;
     match node.shape {
-        Shape::Map(_) | Shape::List(_) => Ok(node),
+        YamlValue::Map(_) | YamlValue::List(_) => Ok(node),
         _ => Err(unreadable()),
     }
 }
@@ -274,7 +280,7 @@ fn path_of(name: &str) -> Option<String> {
     if let Some(own) = name.strip_prefix("MATRIARCH_") {
         let path = format!("matriarch.{}", own.to_ascii_lowercase().replace("__", "."));
         let parts: Vec<&str> = path.split('.').collect();
-        return keys::find(&parts).filter(|key| key.reach != Reach::Dynamic).map(|_| path);
+        return keys::find(&parts).filter(|key| key.reach != KeyScope::Dynamic).map(|_| path);
     }
     let rest = name.strip_prefix("PATRONI_")?;
     match rest {

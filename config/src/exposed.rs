@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::problem::{Place, Problem};
-use crate::program_arguments::{Arguments, Tool};
+use crate::problem::{Problem, ValueOrigin};
+use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::read;
-use crate::rest::Ctl;
-use crate::tree::Node;
+use crate::rest::CtlSection;
+use crate::tree::YamlNode;
 
 /// Permission bits of other users.
 const READ: u32 = 0o004;
@@ -19,7 +19,7 @@ const WRITE: u32 = 0o002;
 const SHORTEST_PASSWORD: usize = 12;
 
 /// All such settings, with their places.
-pub(crate) fn problems(tree: &Node) -> Vec<Problem> {
+pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
     let roles = ["", "_primary", "_replica", "_standby_leader"];
     let sections = ["postgresql", "bootstrap.dcs.postgresql"];
     let rules = sections.iter().flat_map(|section| roles.map(|role| format!("{section}.pg_hba{role}")));
@@ -33,7 +33,7 @@ pub(crate) fn problems(tree: &Node) -> Vec<Problem> {
         .collect()
 }
 
-fn short_password(tree: &Node) -> Option<Problem> {
+fn short_password(tree: &YamlNode) -> Option<Problem> {
     let key = "restapi.authentication.password";
     let length = read::text(tree, key)?.chars().count();
     (length < SHORTEST_PASSWORD).then(|| {
@@ -45,9 +45,9 @@ fn short_password(tree: &Node) -> Option<Problem> {
 }
 
 /// A member sends the REST password to each other member.
-fn unchecked_members(tree: &Node) -> Option<Problem> {
+fn unchecked_members(tree: &YamlNode) -> Option<Problem> {
     let key = "ctl.cacert";
-    let is_open = tree.at("restapi.certfile").is_some() && !Ctl::from_tree(tree).checks_members;
+    let is_open = tree.at("restapi.certfile").is_some() && !CtlSection::from_tree(tree).checks_members;
     let found = "is not set, so members do not check the certificates of each other: a host that takes the address of a \
                  member gets the REST password";
     is_open.then(|| {
@@ -56,8 +56,8 @@ fn unchecked_members(tree: &Node) -> Option<Problem> {
 }
 
 /// Access rules that matriarch does not write: those of an existing `pg_hba.conf`, or of initdb.
-fn rules_of_others(tree: &Node) -> Vec<Problem> {
-    let is_written = |path: &str| tree.at(path).and_then(Node::as_list).is_some();
+fn rules_of_others(tree: &YamlNode) -> Vec<Problem> {
+    let is_written = |path: &str| tree.at(path).and_then(YamlNode::as_list).is_some();
     if is_written("postgresql.pg_hba") || is_written("bootstrap.dcs.postgresql.pg_hba") {
         return Vec::new();
     }
@@ -65,11 +65,12 @@ fn rules_of_others(tree: &Node) -> Vec<Problem> {
         ["postgresql.config_dir", "postgresql.data_dir"].iter().find_map(|key| read::path(tree, key));
     let Some(file) = folder.map(|folder| folder.join("pg_hba.conf")) else { return Vec::new() };
     if let Ok(text) = std::fs::read_to_string(&file) {
-        let place = Place::Whole(Arc::new(file));
+        let place = ValueOrigin::Whole(Arc::new(file));
         return text.lines().filter(|rule| trusts(rule)).map(|rule| trust(&place, "", rule)).collect();
     }
     let key = "bootstrap.initdb";
-    let options = tree.at(key).map(|node| Arguments::read(node, key, Tool::Initdb).0).unwrap_or_default();
+    let options =
+        tree.at(key).map(|node| ToolArguments::read(node, key, PostgresTool::Initdb).0).unwrap_or_default();
     let runs = read::text(tree, "bootstrap.method").is_none_or(|method| method == "initdb");
     if !runs || !options.trust_the_host() {
         return Vec::new();
@@ -81,7 +82,7 @@ fn rules_of_others(tree: &Node) -> Vec<Problem> {
 }
 
 /// Without a login, REST accepts changes only from members, or from everyone.
-fn rest(tree: &Node) -> Option<Problem> {
+fn rest(tree: &YamlNode) -> Option<Problem> {
     let key = "restapi.authentication";
     let certificate = tree.at("restapi.certfile").is_some()
         && read::word(tree, "restapi.verify_client").is_some_and(|mode| mode != "none");
@@ -111,9 +112,9 @@ fn rest(tree: &Node) -> Option<Problem> {
 }
 
 /// Access rules without a password.
-fn trusting(tree: &Node, path: &str) -> Vec<Problem> {
-    let rules = tree.at(path).and_then(Node::as_list).unwrap_or_default();
-    let text = |rule: &Node| rule.as_text().unwrap_or_default().to_owned();
+fn trusting(tree: &YamlNode, path: &str) -> Vec<Problem> {
+    let rules = tree.at(path).and_then(YamlNode::as_list).unwrap_or_default();
+    let text = |rule: &YamlNode| rule.as_text().unwrap_or_default().to_owned();
     let rules = rules.iter().filter(|rule| trusts(&text(rule)));
     rules.map(|rule| trust(&rule.place, path, &text(rule))).collect()
 }
@@ -122,7 +123,7 @@ fn trusts(rule: &str) -> bool {
     !rule.trim_start().starts_with('#') && rule.split_whitespace().skip(3).any(|word| word == "trust")
 }
 
-fn trust(place: &Place, path: &str, rule: &str) -> Problem {
+fn trust(place: &ValueOrigin, path: &str, rule: &str) -> Problem {
     let rule = rule.trim();
     let who = if rule.starts_with("local") { "every user of this host" } else { "every client from there" };
     Problem::warning(
@@ -134,7 +135,7 @@ fn trust(place: &Place, path: &str, rule: &str) -> Problem {
 }
 
 /// If other users can write to the directory, they can block the password file.
-fn pgpass(tree: &Node) -> Option<Problem> {
+fn pgpass(tree: &YamlNode) -> Option<Problem> {
     let key = "postgresql.pgpass";
     let folder = read::path(tree, key)?.parent()?.to_owned();
     let mode = std::fs::metadata(&folder).ok()?.permissions().mode();
@@ -152,7 +153,7 @@ pub(crate) fn files(files: Vec<PathBuf>) -> Vec<Problem> {
     let problem = |file: PathBuf| {
         let advice = format!("run chmod o-rwx {}", file.display());
         let found = "every user of this host may read the file, and the passwords in it";
-        Problem::warning(&Place::Whole(Arc::new(file)), "", found, advice)
+        Problem::warning(&ValueOrigin::Whole(Arc::new(file)), "", found, advice)
     };
     files.into_iter().filter(is_open).map(problem).collect()
 }

@@ -74,7 +74,7 @@ fn refusal_of_line(line: &str) -> Option<String> {
 
 /// A role that must be able to log in.
 #[derive(Debug, Clone, Copy)]
-pub struct Entrant<'a> {
+pub struct RequiredLogin<'a> {
     /// The client address. `None` for a socket.
     pub address: Option<IpAddr>,
     /// The database. `None` for physical replication.
@@ -87,7 +87,7 @@ pub struct Entrant<'a> {
 /// line matches. Groups, regular expressions, host names and included files count as access,
 /// because only the server can evaluate them.
 #[must_use]
-pub fn keeps_out(lines: &[String], who: &Entrant<'_>) -> bool {
+pub fn keeps_out(lines: &[String], who: &RequiredLogin<'_>) -> bool {
     for line in lines.iter().flat_map(|item| item.lines()) {
         let Ok(fields) = fields(line) else { return false };
         match of_line(&fields, who) {
@@ -100,7 +100,7 @@ pub fn keeps_out(lines: &[String], who: &Entrant<'_>) -> bool {
 }
 
 /// Returns true if a line matches this role. `None` if only the server can decide.
-fn of_line(fields: &[String], who: &Entrant<'_>) -> Option<bool> {
+fn of_line(fields: &[String], who: &RequiredLogin<'_>) -> Option<bool> {
     let [connection, databases, roles, rest @ ..] = fields else {
         // An empty line or a comment.
         return if fields.is_empty() { Some(false) } else { None };
@@ -247,7 +247,7 @@ mod tests {
         let out = |lines: &[&str], address: Option<&str>, database| {
             let address = address.map(|ip| ip.parse().unwrap());
             let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-            keeps_out(&lines, &Entrant { address, database, role: "postgres" })
+            keeps_out(&lines, &RequiredLogin { address, database, role: "postgres" })
         };
         let here = Some("127.0.0.1");
         for lines in [

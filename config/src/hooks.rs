@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::problem::Place;
+use crate::problem::ValueOrigin;
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The default of `matriarch.smoke_test.timeout`.
 const SMOKE_TEST: Duration = Duration::from_secs(10);
@@ -19,12 +19,12 @@ pub struct Hooks {
     /// A URL to which each event is posted.
     pub event_webhook: Option<String>,
     /// What must succeed before clients use a new primary.
-    pub smoke_test: Option<SmokeTest>,
+    pub smoke_test: Option<SmokeTestConfig>,
 }
 
 /// A test of a new primary. It has a command, or SQL, or both.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SmokeTest {
+pub struct SmokeTestConfig {
     /// A command that must return 0.
     pub command: Option<String>,
     /// A query that must succeed, and not return false.
@@ -41,22 +41,23 @@ impl Hooks {
     }
 
     /// Reads the settings of a node's file or of the cluster.
-    pub(crate) fn read(tree: &Node) -> Self {
+    pub(crate) fn read(tree: &YamlNode) -> Self {
         let text = |key: &str| read::text(tree, &format!("matriarch.{key}"));
         let (command, sql) = (text("smoke_test.command"), text("smoke_test.sql"));
         let timeout = read::seconds(tree, "matriarch.smoke_test.timeout").unwrap_or(SMOKE_TEST);
-        let smoke_test = (command.is_some() || sql.is_some()).then_some(SmokeTest { command, sql, timeout });
+        let smoke_test =
+            (command.is_some() || sql.is_some()).then_some(SmokeTestConfig { command, sql, timeout });
         Self { event_command: text("event_command"), event_webhook: text("event_webhook"), smoke_test }
     }
 
     /// Reads the settings of the cluster.
     #[must_use]
     pub fn of_cluster(document: &serde_json::Value) -> Self {
-        Self::read(&Node::from_json(document, &Place::Document))
+        Self::read(&YamlNode::from_json(document, &ValueOrigin::Document))
     }
 
     /// Adds the settings of the cluster. The node's file takes precedence.
-    pub(crate) fn over(&self, document: &Node) -> Self {
+    pub(crate) fn over(&self, document: &YamlNode) -> Self {
         let (own, shared) = (self.clone(), Self::read(document));
         Self {
             event_command: own.event_command.or(shared.event_command),

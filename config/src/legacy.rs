@@ -1,9 +1,9 @@
 //! Converts key names of older Patroni versions to the current ones before the check.
 
-use crate::tree::{Entry, Node, Shape};
+use crate::tree::{YamlEntry, YamlNode, YamlValue};
 
 /// Renames old keys. A value under the new name takes precedence.
-pub(crate) fn rename(tree: &mut Node) {
+pub(crate) fn rename(tree: &mut YamlNode) {
     if tree.get("name").is_none()
         && let Some(name) = tree.at("postgresql.name").cloned()
     {
@@ -12,7 +12,7 @@ pub(crate) fn rename(tree: &mut Node) {
     let has_authentication = tree.at("postgresql.authentication").is_some();
     let Some(postgresql) = section(tree, "postgresql") else { return };
     postgresql.take("name");
-    let old: Vec<(&str, Option<Node>)> = ["replication", "superuser", "pg_rewind"]
+    let old: Vec<(&str, Option<YamlNode>)> = ["replication", "superuser", "pg_rewind"]
         .into_iter()
         .map(|whose| {
             let is_login = postgresql.get(whose).is_some_and(|node| node.get("username").is_some());
@@ -26,7 +26,7 @@ pub(crate) fn rename(tree: &mut Node) {
         let Some(login) = login else { continue };
         if whose == "pg_rewind" {
             // In old versions this section enabled pg_rewind and contained the superuser.
-            let on = Node::text(&login.place, "on");
+            let on = YamlNode::text(&login.place, "on");
             if postgresql.get("use_pg_rewind").is_none() {
                 postgresql.put("use_pg_rewind", on);
             }
@@ -40,7 +40,7 @@ pub(crate) fn rename(tree: &mut Node) {
 }
 
 /// Uses the same name for the etcd section in the environment as in the file.
-pub(crate) fn same_etcd(file: &Node, variables: &mut Node) {
+pub(crate) fn same_etcd(file: &YamlNode, variables: &mut YamlNode) {
     let (from, to) = match (file.get("etcd").is_some(), file.get("etcd3").is_some()) {
         (true, false) => ("etcd3", "etcd"),
         (_, true) => ("etcd", "etcd3"),
@@ -50,7 +50,7 @@ pub(crate) fn same_etcd(file: &Node, variables: &mut Node) {
 }
 
 /// Merges both etcd sections into `etcd3`, whose values take precedence.
-pub(crate) fn one_etcd(tree: &mut Node) {
+pub(crate) fn one_etcd(tree: &mut YamlNode) {
     if let Some(mut old) = tree.take("etcd") {
         if let Some(new) = tree.take("etcd3") {
             old.merge(new);
@@ -59,7 +59,7 @@ pub(crate) fn one_etcd(tree: &mut Node) {
     }
 }
 
-fn move_over(tree: &mut Node, from: &str, to: &str) {
+fn move_over(tree: &mut YamlNode, from: &str, to: &str) {
     if let Some(mut moved) = tree.take(from) {
         if let Some(own) = tree.take(to) {
             moved.merge(own);
@@ -68,8 +68,8 @@ fn move_over(tree: &mut Node, from: &str, to: &str) {
     }
 }
 
-fn section<'a>(tree: &'a mut Node, key: &str) -> Option<&'a mut Node> {
-    let Shape::Map(entries) = &mut tree.shape else { return None };
-    let entry: &mut Entry = entries.iter_mut().find(|e| e.key == key)?;
+fn section<'a>(tree: &'a mut YamlNode, key: &str) -> Option<&'a mut YamlNode> {
+    let YamlValue::Map(entries) = &mut tree.shape else { return None };
+    let entry: &mut YamlEntry = entries.iter_mut().find(|e| e.key == key)?;
     Some(&mut entry.node)
 }

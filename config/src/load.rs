@@ -3,24 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::check::{self, Document};
+use crate::check::{self, DocumentKind};
 use crate::check_postgresql;
 use crate::environment::{self, Environment};
 use crate::exposed;
 use crate::legacy;
 use crate::missing_files;
-use crate::node::Machine;
+use crate::node::MachineInfo;
 use crate::password_file;
-use crate::problem::{Place, Problem, Problems, Severity};
+use crate::problem::{Problem, Problems, Severity, ValueOrigin};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::write;
-use crate::yaml::{self, Source};
+use crate::yaml::{self, YamlSource};
 use crate::{NodeConfig, RaftConfig};
 
 /// A valid configuration.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The configuration.
     pub node: NodeConfig,
     /// Warnings for the operator.
@@ -39,10 +39,10 @@ pub struct Loaded {
 pub fn load(
     argument: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
-) -> Result<Loaded, Problems> {
-    let Read { tree, node, problems, consumed, .. } = read_all(argument, environment);
+) -> Result<LoadedConfig, Problems> {
+    let PartialConfig { tree, node, problems, consumed, .. } = read_all(argument, environment);
     match node {
-        Some(node) if !problems.any_error() => Ok(Loaded { node, warnings: problems.0, consumed }),
+        Some(node) if !problems.any_error() => Ok(LoadedConfig { node, warnings: problems.0, consumed }),
         _ => Err(sorted([problems.0, passed_over(&tree)].concat())),
     }
 }
@@ -53,7 +53,7 @@ pub fn examine(
     argument: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
 ) -> (Problems, Option<NodeConfig>) {
-    let Read { tree, node, mut problems, unsafe_to_ignore, .. } = read_all(argument, environment);
+    let PartialConfig { tree, node, mut problems, unsafe_to_ignore, .. } = read_all(argument, environment);
     for problem in problems.0.iter_mut().filter(|problem| unsafe_to_ignore.contains(&problem.path)) {
         problem.severity = Severity::Error;
     }
@@ -74,8 +74,8 @@ pub fn open_files(argument: Option<&Path>) -> Vec<Problem> {
 }
 
 /// The result of reading, as far as it is valid.
-struct Read {
-    tree: Node,
+struct PartialConfig {
+    tree: YamlNode,
     node: Option<NodeConfig>,
     problems: Problems,
     /// The paths of ignored settings that are important for safety.
@@ -83,7 +83,7 @@ struct Read {
     consumed: Vec<String>,
 }
 
-fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, String)>) -> Read {
+fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, String)>) -> PartialConfig {
     let environment = environment::read(environment);
     let consumed = environment.consumed.clone();
     let machine = machine(&environment);
@@ -92,21 +92,21 @@ fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, 
         Ok(tree) => tree,
         Err(problem) => {
             problems.push(problem);
-            let (tree, problems) = (Node::empty(), sorted(problems));
-            return Read { tree, node: None, problems, unsafe_to_ignore: Vec::new(), consumed };
+            let (tree, problems) = (YamlNode::empty(), sorted(problems));
+            return PartialConfig { tree, node: None, problems, unsafe_to_ignore: Vec::new(), consumed };
         }
     };
     legacy::rename(&mut tree);
-    let checked = check::check(&tree, Document::Local, &methods(&tree));
+    let checked = check::check(&tree, DocumentKind::Local, &methods(&tree));
     problems.extend(checked.problems);
     legacy::one_etcd(&mut tree);
     let node = NodeConfig::from_tree(&tree, &machine, &mut problems);
     let unsafe_to_ignore = checked.unsafe_to_ignore;
-    Read { tree, node, problems: sorted(problems), unsafe_to_ignore, consumed }
+    PartialConfig { tree, node, problems: sorted(problems), unsafe_to_ignore, consumed }
 }
 
 /// Settings that Postgres cannot read. The node would run without them.
-fn passed_over(tree: &Node) -> Vec<Problem> {
+fn passed_over(tree: &YamlNode) -> Vec<Problem> {
     ["postgresql", "bootstrap.dcs.postgresql", "bootstrap"]
         .map(|base| check_postgresql::problems(tree, base))
         .concat()
@@ -139,13 +139,13 @@ pub(crate) fn gather(
     argument: Option<&Path>,
     environment: Environment,
     problems: &mut Vec<Problem>,
-) -> Result<Node, Problem> {
+) -> Result<YamlNode, Problem> {
     let Environment { tree: mut variables, whole, problems: found, credentials, .. } = environment;
     let files = argument.map(files).transpose()?.unwrap_or_default();
     if files.is_empty() {
         if let Some(text) = whole {
             // If this variable contains the whole configuration, the others are ignored.
-            let source = Source::Variable(Arc::from("PATRONI_CONFIGURATION"));
+            let source = YamlSource::Variable(Arc::from("PATRONI_CONFIGURATION"));
             let (tree, twice) = yaml::parse(&text, &source)?;
             problems.extend(twice);
             let mut tree = section(tree)?;
@@ -156,15 +156,16 @@ pub(crate) fn gather(
             && variables.entries().is_empty()
         {
             return Err(Problem::error(
-                &Place::Whole(Arc::new(missing.to_owned())),
+                &ValueOrigin::Whole(Arc::new(missing.to_owned())),
                 "",
                 "there is no such file, and no environment variable configures this node",
                 "check the path that the daemon was started with",
             ));
         }
     }
-    let place = argument.filter(|_| !files.is_empty()).map(|path| Place::Whole(Arc::new(path.to_owned())));
-    let mut tree = Node { place: place.unwrap_or(Place::Missing), ..Node::empty() };
+    let place =
+        argument.filter(|_| !files.is_empty()).map(|path| ValueOrigin::Whole(Arc::new(path.to_owned())));
+    let mut tree = YamlNode { place: place.unwrap_or(ValueOrigin::Missing), ..YamlNode::empty() };
     let mut unreadable = None;
     for file in files {
         match document(Arc::new(file), problems) {
@@ -180,7 +181,8 @@ pub(crate) fn gather(
     legacy::same_etcd(&tree, &mut variables);
     tree.merge(variables);
     if tree.entries().is_empty() {
-        let place = argument.map_or(Place::Missing, |path| Place::Whole(Arc::new(path.to_owned())));
+        let place =
+            argument.map_or(ValueOrigin::Missing, |path| ValueOrigin::Whole(Arc::new(path.to_owned())));
         let advice = "write at least scope, name, restapi, postgresql and the store";
         return Err(Problem::error(&place, "", "is empty", advice));
     }
@@ -189,22 +191,22 @@ pub(crate) fn gather(
 }
 
 /// Parses one file.
-fn document(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<Node, Problem> {
+fn document(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<YamlNode, Problem> {
     let text = std::fs::read_to_string(file.as_path()).map_err(|error| {
         let found = format!("the file cannot be read: {error}");
         let advice = "check its owner and permissions, and that it is UTF-8 text";
-        Problem::error(&Place::Whole(file.clone()), "", found, advice)
+        Problem::error(&ValueOrigin::Whole(file.clone()), "", found, advice)
     })?;
-    let (tree, twice) = yaml::parse(&text, &Source::File(file))?;
+    let (tree, twice) = yaml::parse(&text, &YamlSource::File(file))?;
     problems.extend(twice);
     section(tree)
 }
 
-fn section(tree: Node) -> Result<Node, Problem> {
-    use crate::tree::Shape;
+fn section(tree: YamlNode) -> Result<YamlNode, Problem> {
+    use crate::tree::YamlValue;
     match tree.shape {
-        Shape::Map(_) => Ok(tree),
-        Shape::Null => Ok(Node::empty()),
+        YamlValue::Map(_) => Ok(tree),
+        YamlValue::Null => Ok(YamlNode::empty()),
         _ => {
             let found = "holds text or a list where sections are expected";
             Err(Problem::error(&tree.place, "", found, "begin with scope: and name:"))
@@ -221,7 +223,7 @@ fn files(argument: &Path) -> Result<Vec<PathBuf>, Problem> {
             Vec::new()
         });
     }
-    let place = Place::Whole(Arc::new(argument.to_owned()));
+    let place = ValueOrigin::Whole(Arc::new(argument.to_owned()));
     let unreadable = |error: std::io::Error| {
         let found = format!("the directory cannot be read: {error}");
         Problem::error(&place, "", found, "check its owner and permissions")
@@ -242,7 +244,7 @@ fn files(argument: &Path) -> Result<Vec<PathBuf>, Problem> {
 }
 
 /// Sections whose names the operator chooses (methods).
-pub(crate) fn methods(tree: &Node) -> Vec<String> {
+pub(crate) fn methods(tree: &YamlNode) -> Vec<String> {
     let mut free = Vec::new();
     if let Some(method) = read::text(tree, "bootstrap.method").filter(|m| m != "initdb") {
         free.push(format!("bootstrap.{method}"));
@@ -258,10 +260,10 @@ pub(crate) fn methods(tree: &Node) -> Vec<String> {
     free
 }
 
-fn machine(environment: &Environment) -> Machine {
+fn machine(environment: &Environment) -> MachineInfo {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
     let host = kernel.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-    Machine {
+    MachineInfo {
         host: host.or_else(|| environment.host.clone()).unwrap_or_else(|| "localhost".to_owned()),
         home: environment.home.as_ref().map(PathBuf::from),
         user: environment.user.clone().unwrap_or_else(|| "postgres".to_owned()),

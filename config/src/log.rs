@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::quantity;
 use crate::read;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,7 +19,7 @@ pub enum LogType {
 
 /// The lowest level that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Level {
+pub enum LogLevel {
     /// All messages.
     Debug,
     /// Normal events.
@@ -42,11 +42,11 @@ pub enum LogFormat {
 
 /// How this node logs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Log {
+pub struct LogConfig {
     /// The format of log lines.
     pub kind: LogType,
     /// The lowest level that is logged.
-    pub level: Level,
+    pub level: LogLevel,
     /// The content of a line.
     pub format: LogFormat,
     /// The format of the time (`strftime`).
@@ -68,17 +68,17 @@ pub struct Log {
 /// Patroni's default format.
 const TEMPLATE: &str = "%(asctime)s %(levelname)s: %(message)s";
 
-impl Log {
-    pub(crate) fn from_tree(tree: &Node) -> Self {
+impl LogConfig {
+    pub(crate) fn from_tree(tree: &YamlNode) -> Self {
         let kind = match read::word(tree, "log.type").as_deref() {
             Some("json") => LogType::Json,
             _ => LogType::Plain,
         };
         let level = match read::word(tree, "log.level").as_deref() {
-            Some("debug") => Level::Debug,
-            Some("warn" | "warning") => Level::Warning,
-            Some("error" | "fatal" | "critical") => Level::Error,
-            _ => Level::Info,
+            Some("debug") => LogLevel::Debug,
+            Some("warn" | "warning") => LogLevel::Warning,
+            Some("error" | "fatal" | "critical") => LogLevel::Error,
+            _ => LogLevel::Info,
         };
         let file_num = read::integer(tree, "log.file_num").and_then(|n| u32::try_from(n).ok());
         Self {
@@ -96,17 +96,17 @@ impl Log {
     }
 }
 
-fn format(node: Option<&Node>) -> LogFormat {
+fn format(node: Option<&YamlNode>) -> LogFormat {
     match node.map(|n| &n.shape) {
-        Some(Shape::Text { text, .. }) if !text.is_empty() => LogFormat::Template(text.clone()),
-        Some(Shape::List(list)) => LogFormat::Fields(list.iter().flat_map(field).collect()),
+        Some(YamlValue::Text { text, .. }) if !text.is_empty() => LogFormat::Template(text.clone()),
+        Some(YamlValue::List(list)) => LogFormat::Fields(list.iter().flat_map(field).collect()),
         _ => LogFormat::Template(TEMPLATE.to_owned()),
     }
 }
 
-fn field(node: &Node) -> Vec<(String, String)> {
+fn field(node: &YamlNode) -> Vec<(String, String)> {
     match &node.shape {
-        Shape::Text { text, .. } => vec![(text.clone(), text.clone())],
+        YamlValue::Text { text, .. } => vec![(text.clone(), text.clone())],
         _ => node
             .entries()
             .iter()

@@ -1,12 +1,12 @@
 //! The Postgres parameters that matriarch manages: they are the same on every member and have
 //! minimum values (as in Patroni).
 
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
 
 /// The accepted values of a managed parameter.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Accepts {
+pub(crate) enum AcceptedValues {
     AtLeast(i64),
     Mebibytes(u64),
     Boolean,
@@ -19,34 +19,34 @@ pub(crate) enum Accepts {
 
 /// A managed parameter.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Owned {
+pub(crate) struct ManagedParameter {
     pub(crate) name: &'static str,
     pub(crate) default: &'static str,
-    pub(crate) accepts: Accepts,
+    pub(crate) accepts: AcceptedValues,
 }
 
-const fn owned(name: &'static str, default: &'static str, accepts: Accepts) -> Owned {
-    Owned { name, default, accepts }
+const fn owned(name: &'static str, default: &'static str, accepts: AcceptedValues) -> ManagedParameter {
+    ManagedParameter { name, default, accepts }
 }
 
 /// The parameters that only the dynamic configuration can set, with Patroni's defaults and minimum
 /// values.
-pub(crate) const OWNED: &[Owned] = &[
-    owned("listen_addresses", "", Accepts::Nothing),
-    owned("port", "", Accepts::Nothing),
-    owned("cluster_name", "", Accepts::Nothing),
-    owned("wal_level", "replica", Accepts::WalLevel),
-    owned("hot_standby", "on", Accepts::On),
-    owned("max_connections", "100", Accepts::AtLeast(25)),
-    owned("max_wal_senders", "10", Accepts::AtLeast(3)),
-    owned("wal_keep_segments", "8", Accepts::AtLeast(1)),
-    owned("wal_keep_size", "128MB", Accepts::Mebibytes(16)),
-    owned("max_prepared_transactions", "0", Accepts::AtLeast(0)),
-    owned("max_locks_per_transaction", "64", Accepts::AtLeast(32)),
-    owned("track_commit_timestamp", "off", Accepts::Boolean),
-    owned("max_replication_slots", "10", Accepts::AtLeast(4)),
-    owned("max_worker_processes", "8", Accepts::AtLeast(2)),
-    owned("wal_log_hints", "on", Accepts::Boolean),
+pub(crate) const OWNED: &[ManagedParameter] = &[
+    owned("listen_addresses", "", AcceptedValues::Nothing),
+    owned("port", "", AcceptedValues::Nothing),
+    owned("cluster_name", "", AcceptedValues::Nothing),
+    owned("wal_level", "replica", AcceptedValues::WalLevel),
+    owned("hot_standby", "on", AcceptedValues::On),
+    owned("max_connections", "100", AcceptedValues::AtLeast(25)),
+    owned("max_wal_senders", "10", AcceptedValues::AtLeast(3)),
+    owned("wal_keep_segments", "8", AcceptedValues::AtLeast(1)),
+    owned("wal_keep_size", "128MB", AcceptedValues::Mebibytes(16)),
+    owned("max_prepared_transactions", "0", AcceptedValues::AtLeast(0)),
+    owned("max_locks_per_transaction", "64", AcceptedValues::AtLeast(32)),
+    owned("track_commit_timestamp", "off", AcceptedValues::Boolean),
+    owned("max_replication_slots", "10", AcceptedValues::AtLeast(4)),
+    owned("max_worker_processes", "8", AcceptedValues::AtLeast(2)),
+    owned("wal_log_hints", "on", AcceptedValues::Boolean),
 ];
 
 /// Recovery parameters that operators can set for replicas.
@@ -75,7 +75,7 @@ pub(crate) const FOLLOWING: &[&str] = &[
 ];
 
 /// The managed parameter with this name.
-pub(crate) fn find(name: &str) -> Option<&'static Owned> {
+pub(crate) fn find(name: &str) -> Option<&'static ManagedParameter> {
     OWNED.iter().find(|owned| owned.name == name)
 }
 
@@ -84,22 +84,22 @@ pub(crate) fn is_ours(name: &str) -> bool {
     find(name).is_some()
 }
 
-impl Owned {
+impl ManagedParameter {
     /// The warning for a value that is not accepted.
-    pub(crate) fn refusal(&self, place: &Place, path: &str, value: &str) -> Problem {
+    pub(crate) fn refusal(&self, place: &ValueOrigin, path: &str, value: &str) -> Problem {
         let found = match self.accepts {
-            Accepts::Nothing => "is ignored, because matriarch sets it itself".to_owned(),
+            AcceptedValues::Nothing => "is ignored, because matriarch sets it itself".to_owned(),
             _ => format!("is {value:?}, which it cannot be; {} is used", self.default),
         };
         let advice = match self.accepts {
-            Accepts::Nothing => "remove it".to_owned(),
+            AcceptedValues::Nothing => "remove it".to_owned(),
             accepts => format!("write {}", accepts.wanted()),
         };
         Problem::warning(place, path, found, advice)
     }
 }
 
-impl Accepts {
+impl AcceptedValues {
     pub(crate) fn accepts(self, text: &str) -> bool {
         match self {
             Self::AtLeast(low) => quantity::integer(text).is_some_and(|n| n >= low),

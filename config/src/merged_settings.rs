@@ -8,19 +8,21 @@ use std::time::Duration;
 use crate::custom_methods::ReplicaMethod;
 use crate::hooks::Hooks;
 use crate::managed_parameters;
-use crate::problem::{Place, Problem, Severity};
-use crate::program_arguments::{Arguments, Tool};
+use crate::problem::{Problem, Severity, ValueOrigin};
+use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::quantity;
 use crate::read;
-use crate::role::Overlays;
+use crate::role::SettingsByRole;
 use crate::standby;
-use crate::tree::{Node, Shape};
-use crate::version_features::Ability;
-use crate::{Backup, ClusterConfig, Matriarch, NodeConfig, PermanentSlot, hba, unsafe_parameters};
+use crate::tree::{YamlNode, YamlValue};
+use crate::version_features::VersionFeature;
+use crate::{
+    BackupConfig, ClusterConfig, MatriarchConfig, NodeConfig, PermanentSlot, hba, unsafe_parameters,
+};
 
 /// The merged settings of a node's Postgres.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Effective {
+pub struct MergedSettings {
     /// All parameters for postgresql.conf. Names are in lower case, values are text.
     pub parameters: BTreeMap<String, String>,
     /// The content of pg_hba.conf, if matriarch writes it.
@@ -28,7 +30,7 @@ pub struct Effective {
     /// The content of pg_ident.conf, if matriarch writes it.
     pub pg_ident: Option<Vec<String>>,
     /// Different settings for each role of the server.
-    pub overlays: Overlays,
+    pub overlays: SettingsByRole,
     /// Recovery parameters of a standby, without the connection to its upstream.
     pub recovery_conf: BTreeMap<String, String>,
     /// Additional recovery parameters for the leader of a standby cluster.
@@ -38,9 +40,9 @@ pub struct Effective {
     /// Members replicate through slots.
     pub use_slots: bool,
     /// Additional arguments for pg_rewind.
-    pub rewind: Arguments,
+    pub rewind: ToolArguments,
     /// Additional arguments for pg_basebackup.
-    pub basebackup: Arguments,
+    pub basebackup: ToolArguments,
     /// Methods to create a replica, in order of preference. Never empty.
     pub create_replica_methods: Vec<ReplicaMethod>,
     /// Methods to create the first member of a standby cluster from the other cluster, in order of
@@ -59,11 +61,11 @@ pub struct Effective {
     /// A diverged data directory may be moved to the quarantine and cloned again.
     pub remove_data_directory_on_diverged_timelines: bool,
     /// Settings that Patroni does not have. The node's file takes precedence.
-    pub matriarch: Matriarch,
+    pub matriarch: MatriarchConfig,
     /// What the daemon calls when something happens.
     pub hooks: Hooks,
     /// The backups, if they are configured.
-    pub backup: Option<Backup>,
+    pub backup: Option<BackupConfig>,
     /// Warnings about ignored settings.
     pub warnings: Vec<Problem>,
 }
@@ -72,13 +74,13 @@ pub struct Effective {
 const LOCAL_ONLY: &[&str] =
     &["connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"];
 
-impl Effective {
+impl MergedSettings {
     /// Merges the settings of the cluster and the node for a major version of the server, for
     /// example 15.
     #[must_use]
     pub fn of(node: &NodeConfig, cluster: &ClusterConfig, server_major: u32) -> Self {
         let mut warnings = Vec::new();
-        let document = Node::from_json(&cluster.in_force, &Place::Document);
+        let document = YamlNode::from_json(&cluster.in_force, &ValueOrigin::Document);
         let mut given = dynamic_parameters(&document, &mut warnings);
         overlay_local(&mut given, &node.postgresql.section);
         let mut recovery_conf = take_recovery(&mut given, &mut warnings);
@@ -90,24 +92,24 @@ impl Effective {
                 recovery_conf.insert(name.to_ascii_lowercase(), value);
             }
         }
-        let backup = Backup::read(&document);
+        let backup = BackupConfig::read(&document);
         if backup.is_some() {
             let data_dir = &node.postgresql.data_dir;
-            Backup::add_parameters(data_dir, &node.scope, &mut parameters, &mut recovery_conf);
+            BackupConfig::add_parameters(data_dir, &node.scope, &mut parameters, &mut recovery_conf);
         }
         let (create_replica_methods, first_standby_methods) = replica_methods(&merged, &document);
-        let mut arguments = |key: &str, tool: Tool| {
+        let mut arguments = |key: &str, tool: PostgresTool| {
             let path = format!("postgresql.{key}");
-            let Some(section) = merged.at(&path) else { return Arguments::default() };
-            let (arguments, refused) = Arguments::read(section, &path, tool);
+            let Some(section) = merged.at(&path) else { return ToolArguments::default() };
+            let (arguments, refused) = ToolArguments::read(section, &path, tool);
             warnings.extend(refused.into_iter().map(|p| Problem { severity: Severity::Warning, ..p }));
             arguments
         };
-        let mut basebackup = arguments("basebackup", Tool::Basebackup);
-        let rewind = arguments("rewind", Tool::Rewind);
+        let mut basebackup = arguments("basebackup", PostgresTool::Basebackup);
+        let rewind = arguments("rewind", PostgresTool::Rewind);
         compressible(&mut basebackup, server_major, &mut warnings);
         let flag = |key: &str| read::boolean(&merged, &format!("postgresql.{key}"), false);
-        let mut overlays = Overlays::read(&document, &node.postgresql.section, &mut warnings);
+        let mut overlays = SettingsByRole::read(&document, &node.postgresql.section, &mut warnings);
         let mut pg_hba = unless(&parameters, "hba_file", read::lines(&merged, "postgresql.pg_hba"));
         for rules in std::iter::once(&mut pg_hba).chain(overlays.rules_mut()) {
             readable(rules, &mut warnings);
@@ -149,7 +151,7 @@ impl Effective {
 
 /// Returns the methods to create a replica, and those for the first member of a standby cluster. The
 /// methods of `standby_cluster` are for all its members, as in Patroni.
-fn replica_methods(merged: &Node, document: &Node) -> (Vec<ReplicaMethod>, Vec<ReplicaMethod>) {
+fn replica_methods(merged: &YamlNode, document: &YamlNode) -> (Vec<ReplicaMethod>, Vec<ReplicaMethod>) {
     let methods = |names: &[String]| match names {
         [] => vec![ReplicaMethod::Basebackup],
         names => names.iter().map(|name| ReplicaMethod::read(merged, name)).collect(),
@@ -163,15 +165,15 @@ fn replica_methods(merged: &Node, document: &Node) -> (Vec<ReplicaMethod>, Vec<R
 
 /// Merges the section `postgresql` of both documents. Except for parameters, a key of the node
 /// replaces that of the cluster.
-fn merged(document: &Node, node: &NodeConfig) -> Node {
-    let mut section = document.at("postgresql").cloned().unwrap_or_else(Node::empty);
+fn merged(document: &YamlNode, node: &NodeConfig) -> YamlNode {
+    let mut section = document.at("postgresql").cloned().unwrap_or_else(YamlNode::empty);
     for key in LOCAL_ONLY {
         section.take(key);
     }
     for entry in node.postgresql.section.entries() {
         section.set(&entry.key, entry.node.clone());
     }
-    let mut merged = Node::empty();
+    let mut merged = YamlNode::empty();
     merged.put("postgresql", section);
     merged
 }
@@ -194,7 +196,7 @@ fn readable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Problem>) {
         return;
     };
     warnings.push(Problem::warning(
-        &Place::Missing,
+        &ValueOrigin::Missing,
         "postgresql.pg_hba",
         format!("cannot be read by Postgres: line {} {wrong}", index + 1),
         "correct it; until then pg_hba.conf stays as it is",
@@ -203,23 +205,27 @@ fn readable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Problem>) {
 }
 
 /// The value of a parameter in the form that Postgres reads.
-fn value_of(node: &Node) -> Option<String> {
+fn value_of(node: &YamlNode) -> Option<String> {
     match (&node.place, &node.shape) {
         // Postgres uses on and off for booleans in JSON.
-        (Place::Document, Shape::Text { text, plain: true }) if text == "true" => Some("on".to_owned()),
-        (Place::Document, Shape::Text { text, plain: true }) if text == "false" => Some("off".to_owned()),
+        (ValueOrigin::Document, YamlValue::Text { text, plain: true }) if text == "true" => {
+            Some("on".to_owned())
+        }
+        (ValueOrigin::Document, YamlValue::Text { text, plain: true }) if text == "false" => {
+            Some("off".to_owned())
+        }
         // YAML allows numbers such as 6_000, Postgres does not.
-        (_, Shape::Text { text, plain: true }) => {
+        (_, YamlValue::Text { text, plain: true }) => {
             Some(quantity::plain_number(text).unwrap_or_else(|| text.clone()))
         }
         _ => node.as_text().map(str::to_owned),
     }
 }
 
-fn dynamic_parameters(document: &Node, warnings: &mut Vec<Problem>) -> BTreeMap<String, String> {
+fn dynamic_parameters(document: &YamlNode, warnings: &mut Vec<Problem>) -> BTreeMap<String, String> {
     let mut given = BTreeMap::new();
     let synchronous = unsafe_parameters::is_synchronous(document, "");
-    for entry in document.at("postgresql.parameters").map(Node::entries).unwrap_or_default() {
+    for entry in document.at("postgresql.parameters").map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
         let Some(value) = value_of(&entry.node) else { continue };
         match managed_parameters::find(&name) {
@@ -246,15 +252,15 @@ fn dynamic_parameters(document: &Node, warnings: &mut Vec<Problem>) -> BTreeMap<
 }
 
 /// The recovery parameters of the section `standby_cluster`.
-fn standby_recovery(document: &Node) -> BTreeMap<String, String> {
+fn standby_recovery(document: &YamlNode) -> BTreeMap<String, String> {
     let of =
         |name: &&str| Some(((*name).to_owned(), read::text(document, &format!("standby_cluster.{name}"))?));
     standby::RECOVERY.iter().filter_map(of).collect()
 }
 
 /// Managed parameters in a node's file were already reported.
-fn overlay_local(given: &mut BTreeMap<String, String>, local: &Node) {
-    for entry in local.at("parameters").map(Node::entries).unwrap_or_default() {
+fn overlay_local(given: &mut BTreeMap<String, String>, local: &YamlNode) {
+    for entry in local.at("parameters").map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
         if managed_parameters::is_ours(&name) {
             continue;
@@ -275,7 +281,7 @@ fn take_recovery(
     for name in managed_parameters::FOLLOWING {
         if given.remove(*name).is_some() {
             warnings.push(Problem::warning(
-                &Place::Missing,
+                &ValueOrigin::Missing,
                 &format!("postgresql.parameters.{name}"),
                 "is ignored, because matriarch decides which server to follow",
                 "remove it",
@@ -313,7 +319,7 @@ fn complete(
     let restarts = given.insert("restart_after_crash".to_owned(), "off".to_owned());
     if restarts.is_some_and(|text| quantity::boolean(&text) == Some(true)) {
         warnings.push(Problem::warning(
-            &Place::Missing,
+            &ValueOrigin::Missing,
             "postgresql.parameters.restart_after_crash",
             "is kept off",
             "matriarch restarts Postgres itself after a crash, once it is sure that this node still leads",
@@ -347,19 +353,20 @@ fn logical_slots(
     let decodes = parameters.get("wal_level").is_some_and(|level| level == "logical");
     if !decodes {
         warnings.push(Problem::warning(
-            &Place::Missing,
+            &ValueOrigin::Missing,
             "postgresql.parameters.wal_level",
             "is too low for the logical slots that slots names, so they cannot be made",
             "set it to logical in the cluster's settings, and restart the members",
         ));
     }
-    let syncs = decodes && Ability::SyncsSlots.of_major(server_major) && node.tags.replicatefrom.is_none();
+    let syncs =
+        decodes && VersionFeature::SyncsSlots.of_major(server_major) && node.tags.replicatefrom.is_none();
     let needed = [("hot_standby_feedback", true), ("sync_replication_slots", syncs)];
     for (name, _) in needed.into_iter().filter(|(_, needed)| *needed) {
         let before = parameters.insert(name.to_owned(), "on".to_owned());
         if before.is_some_and(|text| quantity::boolean(&text) == Some(false)) {
             warnings.push(Problem::warning(
-                &Place::Missing,
+                &ValueOrigin::Missing,
                 &format!("postgresql.parameters.{name}"),
                 "is kept on",
                 "the permanent logical slots of the cluster would be of no use after a failover without it",
@@ -373,7 +380,7 @@ fn logical_slots(
 fn wal_keep(given: &mut BTreeMap<String, String>, server_major: u32) {
     let segments = given.remove("wal_keep_segments");
     let size = given.remove("wal_keep_size");
-    if Ability::WalKeepSize.of_major(server_major) {
+    if VersionFeature::WalKeepSize.of_major(server_major) {
         let from_segments = segments.as_deref().and_then(quantity::integer).unwrap_or(8).saturating_mul(16);
         given.insert("wal_keep_size".to_owned(), size.unwrap_or_else(|| format!("{from_segments}MB")));
     } else {
@@ -384,15 +391,15 @@ fn wal_keep(given: &mut BTreeMap<String, String>, server_major: u32) {
 
 /// Only compression on the server is possible (Postgres 15 and later), because pg_basebackup must
 /// write plain files.
-fn compressible(arguments: &mut Arguments, server_major: u32, warnings: &mut Vec<Problem>) {
-    let can = Ability::CompressesOnServer.of_major(server_major);
+fn compressible(arguments: &mut ToolArguments, server_major: u32, warnings: &mut Vec<Problem>) {
+    let can = VersionFeature::CompressesOnServer.of_major(server_major);
     let refused = arguments.keep_only(|argument| {
         let compresses = argument == "--compress" || argument.starts_with("--compress=");
         !compresses || (can && argument.starts_with("--compress=server"))
     });
     for argument in refused {
         warnings.push(Problem::warning(
-            &Place::Missing,
+            &ValueOrigin::Missing,
             "postgresql.basebackup",
             format!("asks for {argument}, which is left out"),
             "write compress: server-gzip (Postgres 15 and later), or remove it",

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::Document;
-use crate::keys::{self, Reach};
-use crate::tree::{Node, Shape};
-use crate::value_type::Kind;
+use crate::check::DocumentKind;
+use crate::keys::{self, KeyScope};
+use crate::tree::{YamlNode, YamlValue};
+use crate::value_type::ValueType;
 use crate::{check, postgres_parameters};
 
 /// Settings that are important for safety. Ignoring one of them is an error in `matriarch check`.
@@ -31,7 +31,7 @@ const SAFETY: &[&str] = &[
 ];
 
 /// The right place of a setting.
-pub(crate) struct Belongs {
+pub(crate) struct CorrectPlace {
     /// The end of the message.
     pub(crate) advice: String,
     /// The setting is important for safety.
@@ -39,14 +39,14 @@ pub(crate) struct Belongs {
 }
 
 /// Finds the places where this key with such a value is known.
-pub(crate) fn belongs(path: &[&str], node: &Node, document: Document) -> Option<Belongs> {
+pub(crate) fn belongs(path: &[&str], node: &YamlNode, document: DocumentKind) -> Option<CorrectPlace> {
     let name = match *path.last()? {
         "etcd" => "etcd3",
         name => name,
     };
     let mut places = places(name, node);
-    if document != Document::Local && places.iter().any(|place| reaches(place, Reach::Dynamic)) {
-        places.retain(|place| reaches(place, Reach::Dynamic));
+    if document != DocumentKind::Local && places.iter().any(|place| reaches(place, KeyScope::Dynamic)) {
+        places.retain(|place| reaches(place, KeyScope::Dynamic));
     }
     let several = places.len() > 1;
     // A single value such as `host` is known in too many sections.
@@ -56,11 +56,11 @@ pub(crate) fn belongs(path: &[&str], node: &Node, document: Document) -> Option<
     let below_bootstrap = path.first() == Some(&"bootstrap");
     let written: Vec<String> = places.iter().map(|place| said(place, document, below_bootstrap)).collect();
     let safety = places.iter().any(|place| promises(place, node));
-    Some(Belongs { advice: format!("it is ignored here: it belongs {}", written.join(", or ")), safety })
+    Some(CorrectPlace { advice: format!("it is ignored here: it belongs {}", written.join(", or ")), safety })
 }
 
 /// All known paths that end in `name` and accept such a value.
-fn places(name: &str, node: &Node) -> BTreeSet<&'static str> {
+fn places(name: &str, node: &YamlNode) -> BTreeSet<&'static str> {
     let mut places = BTreeSet::new();
     for key in keys::all() {
         let mut end = 0;
@@ -75,7 +75,7 @@ fn places(name: &str, node: &Node) -> BTreeSet<&'static str> {
 }
 
 /// Returns true if the key or section at `place` accepts this value.
-fn takes(place: &str, node: &Node) -> bool {
+fn takes(place: &str, node: &YamlNode) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     if let Some(key) = keys::find(&path) {
         return key.kind.culprit(node).is_none();
@@ -84,48 +84,50 @@ fn takes(place: &str, node: &Node) -> bool {
         let path = [path.as_slice(), &[name]].concat();
         keys::find(&path).is_some() || keys::is_section(&path)
     };
-    matches!(node.shape, Shape::Map(_)) && node.entries().iter().any(|entry| known(&entry.key))
+    matches!(node.shape, YamlValue::Map(_)) && node.entries().iter().any(|entry| known(&entry.key))
 }
 
 /// Returns true if the key at `place` is allowed in the dynamic configuration (`Dynamic`) or in a
 /// node's file (`Local`).
-fn reaches(place: &str, reach: Reach) -> bool {
+fn reaches(place: &str, reach: KeyScope) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     let mut keys = keys::all().filter(|key| key.matches(&path) || key.is_below(&path));
-    keys.any(|key| key.reach == reach || key.reach == Reach::Both)
+    keys.any(|key| key.reach == reach || key.reach == KeyScope::Both)
 }
 
-fn said(place: &str, document: Document, below_bootstrap: bool) -> String {
-    let shared = reaches(place, Reach::Dynamic);
+fn said(place: &str, document: DocumentKind, below_bootstrap: bool) -> String {
+    let shared = reaches(place, KeyScope::Dynamic);
     match (document, place) {
-        (Document::Store, _) if shared => format!("to {place}"),
-        (Document::Bootstrap, _) if shared => format!("to bootstrap.dcs.{place}"),
-        (Document::Store | Document::Bootstrap, _) => format!("into each node's file, as {place}"),
-        (Document::Local, _) if shared && (below_bootstrap || !reaches(place, Reach::Local)) => format!(
-            "to the settings of the whole cluster: set {place} with matriarchctl edit-config, or for a new cluster as \
+        (DocumentKind::Store, _) if shared => format!("to {place}"),
+        (DocumentKind::Bootstrap, _) if shared => format!("to bootstrap.dcs.{place}"),
+        (DocumentKind::Store | DocumentKind::Bootstrap, _) => format!("into each node's file, as {place}"),
+        (DocumentKind::Local, _) if shared && (below_bootstrap || !reaches(place, KeyScope::Local)) => {
+            format!(
+                "to the settings of the whole cluster: set {place} with matriarchctl edit-config, or for a new cluster as \
              bootstrap.dcs.{place}"
-        ),
-        (Document::Local, place) if !place.contains('.') => {
+            )
+        }
+        (DocumentKind::Local, place) if !place.contains('.') => {
             let beside = if place == "postgresql" { "scope" } else { "postgresql" };
             format!("to the top level of the file, as {place}: beside {beside}")
         }
-        (Document::Local, place) => format!("to {place}"),
+        (DocumentKind::Local, place) => format!("to {place}"),
     }
 }
 
 /// Finds a Postgres parameter that was written outside `postgresql.parameters`.
-fn parameter(name: &str, node: &Node, document: Document) -> Option<Belongs> {
+fn parameter(name: &str, node: &YamlNode, document: DocumentKind) -> Option<CorrectPlace> {
     let is_parameter = node.as_text().is_some() && postgres_parameters::is_parameter(name);
     let advice = format!("it is ignored here: write it as {}postgresql.parameters.{name}", document.prefix());
-    is_parameter.then_some(Belongs { advice, safety: false })
+    is_parameter.then_some(CorrectPlace { advice, safety: false })
 }
 
 /// Returns true if the value sets something that is important for safety.
-pub(crate) fn promises(place: &str, node: &Node) -> bool {
+pub(crate) fn promises(place: &str, node: &YamlNode) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     let within = |above: &str| node.entries().iter().any(|e| promises(&format!("{above}{}", e.key), &e.node));
     match keys::find(&path) {
-        Some(key) if key.kind == Kind::Dynamic => within(""),
+        Some(key) if key.kind == ValueType::Dynamic => within(""),
         Some(key) => SAFETY.contains(&key.path) && !check::says_nothing(node, key),
         None => within(&format!("{place}.")),
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use crate::problem::Problem;
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 const FILES: [&str; 12] = [
     "restapi.certfile",
@@ -25,7 +25,7 @@ const FILES: [&str; 12] = [
 const OF_A_LOGIN: [&str; 4] = ["sslrootcert", "sslcert", "sslkey", "sslcrl"];
 
 /// The keys of login files. The value `system` means the certificates of the machine, not a file.
-fn of_logins(tree: &Node) -> Vec<String> {
+fn of_logins(tree: &YamlNode) -> Vec<String> {
     let logins = ["superuser", "replication", "rewind"];
     let keys = logins
         .iter()
@@ -34,7 +34,7 @@ fn of_logins(tree: &Node) -> Vec<String> {
 }
 
 /// Returns one problem for each missing file.
-pub(crate) fn problems(tree: &Node) -> Vec<Problem> {
+pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
     let key = "postgresql.bin_dir";
     let program = read::path(tree, key).map(|dir| {
         let name = read::text(tree, "postgresql.bin_name.postgres");

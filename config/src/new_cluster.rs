@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::environment::{self, Environment};
 use crate::problem::Problem;
 use crate::sample_config::{PLACEHOLDER, list, put, with_comments};
-use crate::yaml::{self, Source};
+use crate::yaml::{self, YamlSource};
 
 /// The settings that are the same for every new cluster.
 const COMMON: &str = "
@@ -66,7 +66,7 @@ impl NewNode {
     /// If the common settings cannot be read.
     pub fn write(&self, variables: impl Iterator<Item = (String, String)>) -> Result<String, Problem> {
         let Environment { tree: given, .. } = environment::read(variables);
-        let (mut tree, _) = yaml::parse(COMMON, &Source::Variable("the common settings".into()))?;
+        let (mut tree, _) = yaml::parse(COMMON, &YamlSource::Variable("the common settings".into()))?;
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
         let [rest, postgres, raft] = PORTS.map(|(_, port)| port);

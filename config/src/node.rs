@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::address::{Address, Listen};
-use crate::bootstrap::Bootstrap;
+use crate::bootstrap::BootstrapConfig;
 use crate::hooks::Hooks;
-use crate::log::Log;
-use crate::pgbouncer::PgBouncer;
-use crate::postgres::{LocalPostgres, Places};
-use crate::problem::{Place, Problem};
+use crate::log::LogConfig;
+use crate::pgbouncer::PgBouncerConfig;
+use crate::postgres::{PostgresConfig, PostgresLocations};
+use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
 use crate::read;
-use crate::rest::{Ctl, RestApi};
+use crate::rest::{CtlSection, RestApiConfig};
 use crate::rules;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::{NodeName, StoreConfig, Tags};
 
 /// The configuration of one node.
@@ -30,23 +30,23 @@ pub struct NodeConfig {
     /// The store.
     pub store: Option<StoreConfig>,
     /// The REST interface.
-    pub restapi: RestApi,
+    pub restapi: RestApiConfig,
     /// Settings for REST requests to other members.
-    pub ctl: Ctl,
+    pub ctl: CtlSection,
     /// How a new cluster is created.
-    pub bootstrap: Bootstrap,
+    pub bootstrap: BootstrapConfig,
     /// Postgres on this machine.
-    pub postgresql: LocalPostgres,
+    pub postgresql: PostgresConfig,
     /// PgBouncer in front of the cluster, if there is one.
-    pub pgbouncer: Option<PgBouncer>,
+    pub pgbouncer: Option<PgBouncerConfig>,
     /// The watchdog.
-    pub watchdog: Watchdog,
+    pub watchdog: WatchdogConfig,
     /// Tags.
     pub tags: Tags,
     /// Logging.
-    pub log: Log,
+    pub log: LogConfig,
     /// Settings that Patroni does not have.
-    pub matriarch: Matriarch,
+    pub matriarch: MatriarchConfig,
     /// What the daemon calls when something happens.
     pub hooks: Hooks,
 }
@@ -65,7 +65,7 @@ pub enum WatchdogMode {
 
 /// The settings of the watchdog (`watchdog`).
 #[derive(Debug, Clone, PartialEq)]
-pub struct Watchdog {
+pub struct WatchdogConfig {
     /// Whether a watchdog is used.
     pub mode: WatchdogMode,
     /// The device.
@@ -89,7 +89,7 @@ const MIN_FREE_SPACE: u64 = 256 << 20;
 
 /// If a former leader may be rewound (`matriarch.rewind`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Rewind {
+pub enum RewindPolicy {
     /// Yes, after a backup of the WAL that it would lose.
     #[default]
     WalBackup,
@@ -114,7 +114,7 @@ pub enum LeaseFirewall {
 
 /// The settings of the decision recorder (`matriarch.recorder`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recorder {
+pub struct RecorderConfig {
     /// The directory of the files. It must not be inside the data directory.
     pub dir: PathBuf,
     /// The maximum size of all files, in bytes. 0: nothing is recorded.
@@ -123,9 +123,9 @@ pub struct Recorder {
 
 /// Settings that Patroni does not have (`matriarch`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Matriarch {
+pub struct MatriarchConfig {
     /// If a former leader may be rewound.
-    pub rewind: Rewind,
+    pub rewind: RewindPolicy,
     /// The cluster intentionally has only one member.
     pub single: bool,
     /// How many verified copies, including the leader, must remain when a quarantine entry is
@@ -144,7 +144,7 @@ pub struct Matriarch {
     /// The operator's command for snapshots of the data directory.
     pub snapshot_command: Option<String>,
     /// The settings of the decision recorder.
-    pub recorder: Recorder,
+    pub recorder: RecorderConfig,
     /// Whether the kernel closes the port of Postgres at the end of the lease.
     pub lease_firewall: LeaseFirewall,
     /// The keys of [`SHARED`] that the node's file sets.
@@ -163,7 +163,7 @@ const SHARED: [&str; 7] = [
 ];
 
 /// Properties of the machine.
-pub(crate) struct Machine {
+pub(crate) struct MachineInfo {
     /// The host name, for addresses that other members use.
     pub(crate) host: String,
     /// The home directory of the user, if known.
@@ -174,7 +174,11 @@ pub(crate) struct Machine {
 
 impl NodeConfig {
     /// Reads a tree and adds errors to `problems`. Returns `None` if a required setting is missing.
-    pub(crate) fn from_tree(tree: &Node, machine: &Machine, problems: &mut Vec<Problem>) -> Option<Self> {
+    pub(crate) fn from_tree(
+        tree: &YamlNode,
+        machine: &MachineInfo,
+        problems: &mut Vec<Problem>,
+    ) -> Option<Self> {
         let name = name(tree, problems);
         let scope = required(tree, "scope", "the name of the cluster, such as scope: orders", problems);
         let namespace = read::text(tree, "namespace").unwrap_or_else(|| "service".to_owned());
@@ -194,33 +198,33 @@ impl NodeConfig {
                  for a cluster of one member",
             ));
         }
-        let bootstrap = Bootstrap::from_tree(tree, problems);
+        let bootstrap = BootstrapConfig::from_tree(tree, problems);
         let rest = rest_addresses(tree, machine, problems);
         let places = places(tree, machine, problems);
         rules::check(tree, problems);
         let ((listen, connect_address), places) = (rest?, places?);
-        let matriarch = Matriarch::from_tree(tree, &places.data_dir);
+        let matriarch = MatriarchConfig::from_tree(tree, &places.data_dir);
         Some(Self {
             name: name?,
             scope: scope?,
             namespace,
             store,
-            restapi: RestApi::from_tree(tree, listen, connect_address),
-            ctl: Ctl::from_tree(tree),
+            restapi: RestApiConfig::from_tree(tree, listen, connect_address),
+            ctl: CtlSection::from_tree(tree),
             bootstrap,
-            postgresql: LocalPostgres::from_tree(tree, places),
-            pgbouncer: PgBouncer::from_tree(tree),
-            watchdog: Watchdog::from_tree(tree),
+            postgresql: PostgresConfig::from_tree(tree, places),
+            pgbouncer: PgBouncerConfig::from_tree(tree),
+            watchdog: WatchdogConfig::from_tree(tree),
             tags: Tags::from_tree(tree),
-            log: Log::from_tree(tree),
+            log: LogConfig::from_tree(tree),
             matriarch,
             hooks: Hooks::read(tree),
         })
     }
 }
 
-impl Watchdog {
-    fn from_tree(tree: &Node) -> Self {
+impl WatchdogConfig {
+    fn from_tree(tree: &YamlNode) -> Self {
         let mode = read::text(tree, "watchdog.mode").map(|mode| mode.to_ascii_lowercase());
         let mode = match mode.as_deref() {
             Some("required" | "require") => WatchdogMode::Required,
@@ -235,8 +239,8 @@ impl Watchdog {
     }
 }
 
-impl Matriarch {
-    fn from_tree(tree: &Node, data_dir: &Path) -> Self {
+impl MatriarchConfig {
+    fn from_tree(tree: &YamlNode, data_dir: &Path) -> Self {
         let beside = |suffix: &str| {
             let mut beside = data_dir.as_os_str().to_owned();
             beside.push(suffix);
@@ -244,7 +248,7 @@ impl Matriarch {
         };
         let quarantine_dir =
             read::path(tree, "matriarch.quarantine_dir").unwrap_or_else(|| beside(".quarantine"));
-        let recorder = Recorder {
+        let recorder = RecorderConfig {
             dir: read::path(tree, "matriarch.recorder.dir").unwrap_or_else(|| beside(".decisions")),
             size: read::bytes(tree, "matriarch.recorder.size").unwrap_or(RECORDER_SIZE),
         };
@@ -257,7 +261,7 @@ impl Matriarch {
         };
         let local = SHARED.map(|key| tree.at(&format!("matriarch.{key}")).is_some());
         let unset = Self {
-            rewind: Rewind::WalBackup,
+            rewind: RewindPolicy::WalBackup,
             single: false,
             min_copies: MIN_COPIES,
             max_backup_age: MAX_BACKUP_AGE,
@@ -274,18 +278,18 @@ impl Matriarch {
     }
 
     /// Merges these settings with those of the cluster. The node's file takes precedence.
-    pub(crate) fn over(&self, document: &Node) -> Self {
+    pub(crate) fn over(&self, document: &YamlNode) -> Self {
         self.clone().with(document, self.local)
     }
 
-    fn with(mut self, tree: &Node, keeps: [bool; SHARED.len()]) -> Self {
+    fn with(mut self, tree: &YamlNode, keeps: [bool; SHARED.len()]) -> Self {
         let [keep_rewind, keep_single, keep_copies, keep_age, keep_space, keep_protection, keep_retention] =
             keeps;
         match read::text(tree, "matriarch.rewind").as_deref() {
             _ if keep_rewind => {}
-            Some("never") => self.rewind = Rewind::Never,
-            Some("snapshot") => self.rewind = Rewind::Snapshot,
-            _ => self.rewind = Rewind::WalBackup,
+            Some("never") => self.rewind = RewindPolicy::Never,
+            Some("snapshot") => self.rewind = RewindPolicy::Snapshot,
+            _ => self.rewind = RewindPolicy::WalBackup,
         }
         if !keep_single {
             self.single = read::boolean(tree, "matriarch.single", false);
@@ -311,7 +315,7 @@ impl Matriarch {
     }
 }
 
-fn name(tree: &Node, problems: &mut Vec<Problem>) -> Option<NodeName> {
+fn name(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<NodeName> {
     let text = required(tree, "name", "the name of this node, such as name: db1", problems)?;
     let place = tree.place_of("name");
     if text == "__patroni_strict_sync_replica_placeholder__" {
@@ -333,7 +337,7 @@ fn name(tree: &Node, problems: &mut Vec<Problem>) -> Option<NodeName> {
 
 /// Postgres truncates the name of a standby to 63 bytes and replaces non-ASCII characters. Such a
 /// name cannot match `synchronous_standby_names`.
-fn not_as_a_standby(place: &Place, name: &NodeName) -> Option<Problem> {
+fn not_as_a_standby(place: &ValueOrigin, name: &NodeName) -> Option<Problem> {
     let found = match name.as_str() {
         text if !text.is_ascii() => {
             "has letters beyond ASCII, which Postgres replaces in the names of standbys"
@@ -347,7 +351,7 @@ fn not_as_a_standby(place: &Place, name: &NodeName) -> Option<Problem> {
     Some(Problem::warning(place, "name", found, "choose a shorter name of plain letters, such as db1"))
 }
 
-fn required(tree: &Node, path: &str, what: &str, problems: &mut Vec<Problem>) -> Option<String> {
+fn required(tree: &YamlNode, path: &str, what: &str, problems: &mut Vec<Problem>) -> Option<String> {
     let found = read::text(tree, path);
     // A value of the wrong type was already reported.
     if found.is_none() && tree.at(path).is_none_or(|node| node.as_text().is_some()) {
@@ -357,7 +361,11 @@ fn required(tree: &Node, path: &str, what: &str, problems: &mut Vec<Problem>) ->
     found
 }
 
-fn rest_addresses(tree: &Node, machine: &Machine, problems: &mut Vec<Problem>) -> Option<(Address, Address)> {
+fn rest_addresses(
+    tree: &YamlNode,
+    machine: &MachineInfo,
+    problems: &mut Vec<Problem>,
+) -> Option<(Address, Address)> {
     let listen = required(tree, "restapi.listen", "for example listen: 0.0.0.0:8008", problems);
     let listen = listen.and_then(|text| Address::parse_own(&text))?;
     let connect_address = reachable(tree, "restapi", &listen, machine, problems);
@@ -367,10 +375,10 @@ fn rest_addresses(tree: &Node, machine: &Machine, problems: &mut Vec<Problem>) -
 /// The address for other members: the configured one, otherwise one derived from the listen
 /// address.
 fn reachable(
-    tree: &Node,
+    tree: &YamlNode,
     section: &str,
     listen: &Address,
-    machine: &Machine,
+    machine: &MachineInfo,
     problems: &mut Vec<Problem>,
 ) -> Address {
     let path = format!("{section}.connect_address");
@@ -392,7 +400,7 @@ fn reachable(
     address
 }
 
-fn places(tree: &Node, machine: &Machine, problems: &mut Vec<Problem>) -> Option<Places> {
+fn places(tree: &YamlNode, machine: &MachineInfo, problems: &mut Vec<Problem>) -> Option<PostgresLocations> {
     let listen = required(tree, "postgresql.listen", "for example listen: 0.0.0.0:5432", problems);
     let listen = listen.and_then(|text| Listen::parse(&text));
     let what = "where Postgres keeps its data, such as data_dir: /var/lib/postgresql/data";
@@ -415,7 +423,7 @@ fn places(tree: &Node, machine: &Machine, problems: &mut Vec<Problem>) -> Option
         }
         absolute
     });
-    Some(Places {
+    Some(PostgresLocations {
         listen: listen?,
         connect_address: connect_address?,
         data_dir: data_dir?,

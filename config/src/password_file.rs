@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::problem::Problem;
 use crate::read;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 
 /// Sections that have a `password`.
 const SECTIONS: [&str; 9] = [
@@ -25,7 +25,7 @@ const CREDENTIALS: &str = "$CREDENTIALS_DIRECTORY";
 
 /// Writes the text of each file into the tree as `password`. Returns one problem for each file that
 /// has no password. `credentials` is the value of `CREDENTIALS_DIRECTORY`.
-pub(crate) fn insert(tree: &mut Node, credentials: Option<&str>) -> Vec<Problem> {
+pub(crate) fn insert(tree: &mut YamlNode, credentials: Option<&str>) -> Vec<Problem> {
     SECTIONS.iter().filter_map(|section| insert_one(tree, section, credentials).err()).collect()
 }
 
@@ -37,7 +37,7 @@ fn located(file: PathBuf, credentials: Option<&str>) -> Option<PathBuf> {
     }
 }
 
-fn insert_one(tree: &mut Node, section: &str, credentials: Option<&str>) -> Result<(), Problem> {
+fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> Result<(), Problem> {
     let (key, password) = (format!("{section}.password_file"), format!("{section}.password"));
     let Some(file) = read::path(tree, &key) else { return Ok(()) };
     let place = tree.place_of(&key);
@@ -63,7 +63,7 @@ fn insert_one(tree: &mut Node, section: &str, credentials: Option<&str>) -> Resu
     }
     tree.put(
         &password,
-        Node { place: place.clone(), shape: Shape::Text { text: text.to_owned(), plain: false } },
+        YamlNode { place: place.clone(), shape: YamlValue::Text { text: text.to_owned(), plain: false } },
     );
     Ok(())
 }

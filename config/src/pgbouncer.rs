@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::address::Address;
 use crate::problem::Problem;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 use crate::{Secret, read};
 
 /// The default of `transaction_timeout`.
@@ -18,7 +18,7 @@ const NAME: &str = "{name}";
 
 /// How to reach PgBouncer, and what to do with it when the primary changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PgBouncer {
+pub struct PgBouncerConfig {
     /// The admin consoles.
     pub consoles: Vec<Address>,
     /// The user for the consoles (one of PgBouncer's `admin_users`).
@@ -52,9 +52,9 @@ pub enum NewAddress {
     Command(String),
 }
 
-impl PgBouncer {
+impl PgBouncerConfig {
     /// Reads the section of a checked tree. `None` if there are no consoles.
-    pub(crate) fn from_tree(tree: &Node) -> Option<Self> {
+    pub(crate) fn from_tree(tree: &YamlNode) -> Option<Self> {
         let tree = tree.get("pgbouncer")?;
         let consoles: Vec<Address> =
             read::names(tree, "consoles").iter().filter_map(|text| Address::parse(text)).collect();
@@ -81,8 +81,8 @@ impl PgBouncer {
 }
 
 /// A list of names, or names with the rest of their lines in PgBouncer's configuration.
-fn databases(node: &Node) -> BTreeMap<String, String> {
-    let with_settings = |node: &Node| {
+fn databases(node: &YamlNode) -> BTreeMap<String, String> {
+    let with_settings = |node: &YamlNode| {
         let texts = node
             .entries()
             .iter()
@@ -90,7 +90,7 @@ fn databases(node: &Node) -> BTreeMap<String, String> {
         texts.collect::<Vec<_>>()
     };
     match &node.shape {
-        Shape::List(items) => items
+        YamlValue::List(items) => items
             .iter()
             .flat_map(|item| match item.as_text() {
                 Some(name) => vec![(name.to_owned(), String::new())],
@@ -102,7 +102,7 @@ fn databases(node: &Node) -> BTreeMap<String, String> {
 }
 
 /// Adds the contradictions in the section to `problems`.
-pub(crate) fn check(tree: &Node, problems: &mut Vec<Problem>) {
+pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let Some(section) = tree.get("pgbouncer") else { return };
     let mut wrong = |key: &str, found: String, advice: &str| {
         let path = if key.is_empty() { "pgbouncer".to_owned() } else { format!("pgbouncer.{key}") };
@@ -140,14 +140,14 @@ pub(crate) fn check(tree: &Node, problems: &mut Vec<Problem>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::problem::Place;
+    use crate::problem::ValueOrigin;
     use serde_json::{Value, json};
 
-    fn read(section: &Value) -> (Option<PgBouncer>, Vec<String>) {
-        let tree = Node::from_json(&json!({"pgbouncer": section}), &Place::Document);
+    fn read(section: &Value) -> (Option<PgBouncerConfig>, Vec<String>) {
+        let tree = YamlNode::from_json(&json!({"pgbouncer": section}), &ValueOrigin::Document);
         let mut problems = Vec::new();
         check(&tree, &mut problems);
-        (PgBouncer::from_tree(&tree), problems.iter().map(ToString::to_string).collect())
+        (PgBouncerConfig::from_tree(&tree), problems.iter().map(ToString::to_string).collect())
     }
 
     #[test]

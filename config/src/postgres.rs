@@ -1,5 +1,5 @@
 //! The section `postgresql` of a node's file: settings that belong only to this node. The merged
-//! settings are in [`Effective`](crate::Effective).
+//! settings are in [`Effective`](crate::MergedSettings).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::Secret;
 use crate::address::{Address, Listen};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// A Postgres role with its connection options.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,7 +38,7 @@ const OPTIONS: &[&str] = &[
 
 impl Credentials {
     /// Reads the login section `whose`. The default of the username is `default`.
-    fn from_tree(tree: &Node, whose: &str, default: Option<&str>) -> Option<Self> {
+    fn from_tree(tree: &YamlNode, whose: &str, default: Option<&str>) -> Option<Self> {
         let base = format!("postgresql.authentication.{whose}");
         tree.at(&base)?;
         let at = |key: &str| format!("{base}.{key}");
@@ -60,7 +60,7 @@ impl Credentials {
 
 /// Postgres on this machine.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LocalPostgres {
+pub struct PostgresConfig {
     /// The listen addresses and port.
     pub listen: Listen,
     /// The address for other members.
@@ -96,11 +96,11 @@ pub struct LocalPostgres {
     /// Use the socket for replication from the local Postgres.
     pub use_unix_socket_repl: bool,
     /// All settings that are also allowed in the dynamic configuration.
-    pub(crate) section: Node,
+    pub(crate) section: YamlNode,
 }
 
 /// Addresses and paths that are determined before the section is read.
-pub(crate) struct Places {
+pub(crate) struct PostgresLocations {
     pub(crate) listen: Listen,
     pub(crate) connect_address: Address,
     pub(crate) data_dir: PathBuf,
@@ -108,8 +108,8 @@ pub(crate) struct Places {
     pub(crate) user: String,
 }
 
-impl LocalPostgres {
-    pub(crate) fn from_tree(tree: &Node, places: Places) -> Self {
+impl PostgresConfig {
+    pub(crate) fn from_tree(tree: &YamlNode, places: PostgresLocations) -> Self {
         let at_data = |path: PathBuf| if path.is_absolute() { path } else { places.data_dir.join(path) };
         let beside = places.data_dir.parent().map(PathBuf::from).unwrap_or_default();
         let home = places.home.clone().unwrap_or(beside);
@@ -139,7 +139,7 @@ impl LocalPostgres {
             krbsrvname: read::text(tree, "postgresql.krbsrvname"),
             use_unix_socket: read::boolean(tree, "postgresql.use_unix_socket", false),
             use_unix_socket_repl: read::boolean(tree, "postgresql.use_unix_socket_repl", false),
-            section: tree.at("postgresql").cloned().unwrap_or_else(Node::empty),
+            section: tree.at("postgresql").cloned().unwrap_or_else(YamlNode::empty),
             data_dir: places.data_dir,
         }
     }

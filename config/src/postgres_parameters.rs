@@ -1,21 +1,21 @@
 //! Checks the values of Postgres parameters. The table covers all supported versions. The installed
 //! server is checked separately.
 
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
 
 const TABLE: &str = include_str!("postgres_parameters.txt");
 
 /// The type of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Takes {
+enum ParameterType {
     Number { whole: bool, least: f64, most: f64, unit: &'static str },
     Word { or_switch: bool, words: &'static str },
     Switch,
     Text,
 }
 
-fn rows() -> impl Iterator<Item = (&'static str, Takes)> {
+fn rows() -> impl Iterator<Item = (&'static str, ParameterType)> {
     TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let (name, takes) = line.split_once(' ')?;
         let (kind, rest) = takes.split_once(' ').unwrap_or((takes, ""));
@@ -24,11 +24,16 @@ fn rows() -> impl Iterator<Item = (&'static str, Takes)> {
                 let mut words = rest.split(' ');
                 let mut number = || words.next()?.parse().ok();
                 let (least, most) = (number()?, number()?);
-                Takes::Number { whole: kind == "integer", least, most, unit: words.next().unwrap_or("") }
+                ParameterType::Number {
+                    whole: kind == "integer",
+                    least,
+                    most,
+                    unit: words.next().unwrap_or(""),
+                }
             }
-            "switch" | "word" => Takes::Word { or_switch: kind == "switch", words: rest },
-            "bool" => Takes::Switch,
-            _ => Takes::Text,
+            "switch" | "word" => ParameterType::Word { or_switch: kind == "switch", words: rest },
+            "bool" => ParameterType::Switch,
+            _ => ParameterType::Text,
         };
         Some((name, takes))
     })
@@ -53,10 +58,12 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
     let (_, takes) = rows().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
     let unreadable = |advice: String| Some((format!("is {value:?}, which Postgres cannot read"), advice));
     match takes {
-        Takes::Text => None,
-        Takes::Switch if quantity::switch(value).is_none() => unreadable("write on or off".to_owned()),
-        Takes::Switch => None,
-        Takes::Word { or_switch, words } => {
+        ParameterType::Text => None,
+        ParameterType::Switch if quantity::switch(value).is_none() => {
+            unreadable("write on or off".to_owned())
+        }
+        ParameterType::Switch => None,
+        ParameterType::Word { or_switch, words } => {
             let given = value.trim();
             let known = words.split(',').any(|word| word.eq_ignore_ascii_case(given));
             let or = if or_switch { "on, off, " } else { "" };
@@ -64,7 +71,7 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
             let fits = known || or_switch && quantity::switch(given).is_some();
             (!fits).then(|| unreadable(format!("write one of {or}{}", wanted.trim_matches([',', ' ']))))?
         }
-        Takes::Number { whole, least, most, unit } => match quantity::in_unit(value, unit) {
+        ParameterType::Number { whole, least, most, unit } => match quantity::in_unit(value, unit) {
             None => unreadable(format!("write {}", wanted_number(unit))),
             Some(number) => {
                 let number = if whole { quantity::whole(number) } else { number };
@@ -96,7 +103,7 @@ pub fn meant(name: &str) -> Option<&'static str> {
 }
 
 /// The warning for a misspelt parameter name.
-pub(crate) fn mistyped(place: &Place, path: &str, name: &str) -> Option<Problem> {
+pub(crate) fn mistyped(place: &ValueOrigin, path: &str, name: &str) -> Option<Problem> {
     let meant = meant(name)?;
     let found = "is no parameter of Postgres, so members leave it out";
     Some(Problem::warning(place, path, found, format!("did you mean {meant}?")))

@@ -16,7 +16,7 @@ pub enum Severity {
 
 /// The place of a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum ValueOrigin {
     /// A file, with line and column counted from 1.
     File {
         /// The path of the file as given.
@@ -45,7 +45,7 @@ pub enum Place {
     Missing,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File { file, line, column } => write!(f, "{}:{line}:{column}", file.display()),
@@ -66,7 +66,7 @@ pub struct Problem {
     /// The severity.
     pub severity: Severity,
     /// The place of the value.
-    pub place: Place,
+    pub place: ValueOrigin,
     /// The path of the key, for example `postgresql.listen`. Empty for a whole file.
     pub path: String,
     /// What is wrong, as the end of a sentence that starts with the path.
@@ -78,7 +78,12 @@ pub struct Problem {
 impl Problem {
     /// Creates an error for the key `path`.
     #[must_use]
-    pub fn error(place: &Place, path: &str, found: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub fn error(
+        place: &ValueOrigin,
+        path: &str,
+        found: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
         Self {
             severity: Severity::Error,
             place: place.clone(),
@@ -90,7 +95,12 @@ impl Problem {
 
     /// Creates a warning for the key `path`.
     #[must_use]
-    pub fn warning(place: &Place, path: &str, found: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub fn warning(
+        place: &ValueOrigin,
+        path: &str,
+        found: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
         Self { severity: Severity::Warning, ..Self::error(place, path, found, advice) }
     }
 

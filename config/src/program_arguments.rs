@@ -1,12 +1,12 @@
 //! Converts options for the PostgreSQL programs to arguments. Options that matriarch sets itself
 //! are refused.
 
-use crate::problem::{Place, Problem};
-use crate::tree::{Node, Shape};
+use crate::problem::{Problem, ValueOrigin};
+use crate::tree::{YamlNode, YamlValue};
 
 /// A PostgreSQL program with options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tool {
+pub enum PostgresTool {
     /// initdb.
     Initdb,
     /// pg_basebackup.
@@ -15,7 +15,7 @@ pub enum Tool {
     Rewind,
 }
 
-impl Tool {
+impl PostgresTool {
     fn name(self) -> &'static str {
         match self {
             Self::Initdb => "initdb",
@@ -60,17 +60,17 @@ impl Tool {
 /// Arguments for a PostgreSQL program, `--name` or `--name=value`. They contain no option that
 /// matriarch sets itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Arguments(Vec<String>);
+pub struct ToolArguments(Vec<String>);
 
-impl Arguments {
+impl ToolArguments {
     /// Converts a list or map of options. Also returns the refused ones.
     #[must_use]
-    pub fn of(tool: Tool, options: &serde_json::Value) -> (Self, Vec<Problem>) {
-        Self::read(&Node::from_json(options, &Place::Document), tool.name(), tool)
+    pub fn of(tool: PostgresTool, options: &serde_json::Value) -> (Self, Vec<Problem>) {
+        Self::read(&YamlNode::from_json(options, &ValueOrigin::Document), tool.name(), tool)
     }
 
     /// The same for a section at `path` of a document.
-    pub(crate) fn read(node: &Node, path: &str, tool: Tool) -> (Self, Vec<Problem>) {
+    pub(crate) fn read(node: &YamlNode, path: &str, tool: PostgresTool) -> (Self, Vec<Problem>) {
         let mut arguments = Vec::new();
         let mut problems = Vec::new();
         for (place, name, value) in pairs(node) {
@@ -126,16 +126,16 @@ impl Arguments {
     }
 }
 
-fn pairs(node: &Node) -> Vec<(&Place, &str, Option<&str>)> {
+fn pairs(node: &YamlNode) -> Vec<(&ValueOrigin, &str, Option<&str>)> {
     match &node.shape {
-        Shape::List(list) => list
+        YamlValue::List(list) => list
             .iter()
             .flat_map(|item| match &item.shape {
-                Shape::Text { text, .. } => vec![(&item.place, text.as_str(), None)],
+                YamlValue::Text { text, .. } => vec![(&item.place, text.as_str(), None)],
                 _ => pairs(item),
             })
             .collect(),
-        Shape::Map(entries) => entries
+        YamlValue::Map(entries) => entries
             .iter()
             .flat_map(|entry| match entry.node.as_list() {
                 // An option that is given several times, for example tablespace-mapping.

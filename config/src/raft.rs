@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::problem::Problem;
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::{Address, Secret};
 
 /// The default of the shortest election timeout (`raft.min_timeout`).
@@ -64,7 +64,7 @@ const SHORTEST_PASSWORD: usize = 16;
 impl RaftConfig {
     /// The store of a cluster that intentionally has one member. It is next to the data directory
     /// and accepts only local connections.
-    pub(crate) fn single(tree: &Node) -> Option<Self> {
+    pub(crate) fn single(tree: &YamlNode) -> Option<Self> {
         let (host, port) = SINGLE;
         let data_dir = Self::beside(&std::path::absolute(read::path(tree, "postgresql.data_dir")?).ok()?);
         Some(Self {
@@ -101,7 +101,7 @@ impl RaftConfig {
         )
     }
 
-    pub(crate) fn from_tree(tree: &Node, problems: &mut Vec<Problem>) -> Self {
+    pub(crate) fn from_tree(tree: &YamlNode, problems: &mut Vec<Problem>) -> Self {
         let address = |key: &str| read::text(tree, key).and_then(|text| Address::parse(&text));
         let mut wrong = |key: &str, found: String, advice: &str| {
             problems.push(Problem::error(&tree.place_of("raft"), key, found, advice));
@@ -179,7 +179,7 @@ impl RaftConfig {
         }
     }
     /// Warns if others than the members could use the store, for `matriarch check`.
-    pub(crate) fn open(tree: &Node) -> Vec<Problem> {
+    pub(crate) fn open(tree: &YamlNode) -> Vec<Problem> {
         if tree.get("raft").is_none() {
             return Vec::new();
         }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::keys::{self, Acts, Key, Reach};
+use crate::keys::{self, ConfigKey, KeyEffect, KeyScope};
 
 const HEAD: &str = "\
 # Configuration
@@ -49,23 +49,23 @@ set one of the two, a warning says which times are used. From a `ttl` of 20 s on
 #[must_use]
 pub fn reference() -> String {
     let mut page = HEAD.to_owned();
-    table(&mut page, "The node's file", |key| key.reach == Reach::Local);
-    table(&mut page, "The node's file or the cluster's settings", |key| key.reach == Reach::Both);
-    table(&mut page, "The cluster's settings", |key| key.reach == Reach::Dynamic);
+    table(&mut page, "The node's file", |key| key.reach == KeyScope::Local);
+    table(&mut page, "The node's file or the cluster's settings", |key| key.reach == KeyScope::Both);
+    table(&mut page, "The cluster's settings", |key| key.reach == KeyScope::Dynamic);
     page.push_str(TIMING);
     page.push_str(&parameters());
     page.push_str(&variables());
     page
 }
 
-fn table(page: &mut String, title: &str, belongs: impl Fn(&Key) -> bool) {
+fn table(page: &mut String, title: &str, belongs: impl Fn(&ConfigKey) -> bool) {
     let _ = write!(page, "\n## {title}\n\n| key | type | default | |\n|---|---|---|---|\n");
     for key in keys::all().filter(|key| belongs(key)) {
         let default = if key.default.is_empty() { String::new() } else { format!("`{}`", key.default) };
         let acts = match key.acts {
-            Acts::Now => String::new(),
-            Acts::Later => " *Not yet.*".to_owned(),
-            Acts::Never(why) => format!(" No effect: {why}."),
+            KeyEffect::Now => String::new(),
+            KeyEffect::Later => " *Not yet.*".to_owned(),
+            KeyEffect::Never(why) => format!(" No effect: {why}."),
         };
         let _ = writeln!(page, "| `{}` | {} | {default} | {}{acts} |", key.path, key.kind.name(), key.says);
     }

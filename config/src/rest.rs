@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use crate::Secret;
 use crate::address::Address;
 use crate::read;
-use crate::tree::Node;
-use crate::users::{self, User};
+use crate::tree::YamlNode;
+use crate::users::{self, RestUser};
 
 /// A user and a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum ServerTokens {
 
 /// The REST API of this node (`restapi`).
 #[derive(Debug, Clone, PartialEq)]
-pub struct RestApi {
+pub struct RestApiConfig {
     /// The listen address. The host may mean all addresses.
     pub listen: Address,
     /// The address for other members.
@@ -74,10 +74,10 @@ pub struct RestApi {
     /// The content of the `Server` header.
     pub server_tokens: ServerTokens,
     /// Users with their own login (`matriarch.users`).
-    pub users: Vec<User>,
+    pub users: Vec<RestUser>,
 }
 
-impl RestApi {
+impl RestApiConfig {
     /// `https` with a certificate, otherwise `http`.
     #[must_use]
     pub fn scheme(&self) -> &'static str {
@@ -96,7 +96,7 @@ impl RestApi {
         format!("{}://{}/patroni", self.scheme(), self.connect_address)
     }
 
-    pub(crate) fn from_tree(tree: &Node, listen: Address, connect_address: Address) -> Self {
+    pub(crate) fn from_tree(tree: &YamlNode, listen: Address, connect_address: Address) -> Self {
         let verify_client = match read::word(tree, "restapi.verify_client").as_deref() {
             Some("optional") => VerifyClient::Optional,
             Some("required") => VerifyClient::Required,
@@ -129,7 +129,7 @@ impl RestApi {
 
 /// Settings for REST requests of this node's programs (`ctl`).
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Ctl {
+pub struct CtlSection {
     /// Accept any certificate.
     pub insecure: bool,
     /// The CA certificate of the servers.
@@ -146,10 +146,10 @@ pub struct Ctl {
     pub authentication: Option<Login>,
 }
 
-impl Ctl {
+impl CtlSection {
     /// Reads `ctl`. A missing CA and login are taken from `restapi`, as in Patroni. A client
     /// certificate is not.
-    pub(crate) fn from_tree(tree: &Node) -> Self {
+    pub(crate) fn from_tree(tree: &YamlNode) -> Self {
         let or_rest = |own: &str, rest: &str| read::path(tree, own).or_else(|| read::path(tree, rest));
         Self {
             insecure: read::boolean(tree, "ctl.insecure", false),
@@ -166,7 +166,7 @@ impl Ctl {
     }
 }
 
-fn login(tree: &Node, path: &str) -> Option<Login> {
+fn login(tree: &YamlNode, path: &str) -> Option<Login> {
     Some(Login {
         username: read::text(tree, &format!("{path}.username"))?,
         password: read::secret(tree, &format!("{path}.password"))?,

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use crate::managed_parameters;
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The role of a server for its settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum SettingsRole {
     /// It takes writes, or soon will.
     Primary,
     /// It replicates from a member of its cluster, or has no upstream.
@@ -19,7 +19,7 @@ pub enum Role {
     StandbyLeader,
 }
 
-impl Role {
+impl SettingsRole {
     const ALL: [Self; 3] = [Self::Primary, Self::Replica, Self::StandbyLeader];
 
     fn key(self) -> &'static str {
@@ -33,7 +33,7 @@ impl Role {
 
 /// The settings of one role.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Overlay {
+pub struct RoleSettings {
     /// Parameters that override those of all roles. Names are in lower case.
     pub parameters: BTreeMap<String, String>,
     /// The content of pg_hba.conf for this role.
@@ -44,13 +44,13 @@ pub struct Overlay {
 
 /// The settings of all roles.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Overlays([Overlay; 3]);
+pub struct SettingsByRole([RoleSettings; 3]);
 
-impl Overlays {
+impl SettingsByRole {
     /// Reads the settings of all roles. `document` is the cluster's, `local` the section
     /// `postgresql` of the node's file, which takes precedence.
-    pub(crate) fn read(document: &Node, local: &Node, warnings: &mut Vec<Problem>) -> Self {
-        Self(Role::ALL.map(|role| {
+    pub(crate) fn read(document: &YamlNode, local: &YamlNode, warnings: &mut Vec<Problem>) -> Self {
+        Self(SettingsRole::ALL.map(|role| {
             let mut parameters = BTreeMap::new();
             let key = format!("parameters_{}", role.key());
             for (section, key) in [(document, format!("postgresql.{key}")), (local, key.clone())] {
@@ -58,7 +58,7 @@ impl Overlays {
                     let name = name.to_ascii_lowercase();
                     match refusal(&name) {
                         Some(why) => warnings.push(Problem::warning(
-                            &Place::Missing,
+                            &ValueOrigin::Missing,
                             &format!("postgresql.parameters_{}.{name}", role.key()),
                             why,
                             "write it under postgresql.parameters, for all members",
@@ -71,18 +71,18 @@ impl Overlays {
                 read::lines(local, &format!("{file}_{}", role.key()))
                     .or_else(|| read::lines(document, &format!("postgresql.{file}_{}", role.key())))
             };
-            Overlay { parameters, pg_hba: lines("pg_hba"), pg_ident: lines("pg_ident") }
+            RoleSettings { parameters, pg_hba: lines("pg_hba"), pg_ident: lines("pg_ident") }
         }))
     }
 
     /// The settings of one role.
     #[must_use]
-    pub fn of(&self, role: Role) -> &Overlay {
+    pub fn of(&self, role: SettingsRole) -> &RoleSettings {
         let [primary, replica, standby_leader] = &self.0;
         match role {
-            Role::Primary => primary,
-            Role::Replica => replica,
-            Role::StandbyLeader => standby_leader,
+            SettingsRole::Primary => primary,
+            SettingsRole::Replica => replica,
+            SettingsRole::StandbyLeader => standby_leader,
         }
     }
 

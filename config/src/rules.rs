@@ -2,17 +2,17 @@
 
 use crate::address::{Address, Listen};
 use crate::managed_parameters;
-use crate::problem::{Place, Problem, Severity};
-use crate::program_arguments::{Arguments, Tool};
+use crate::problem::{Problem, Severity, ValueOrigin};
+use crate::program_arguments::{PostgresTool, ToolArguments};
 use crate::quantity;
 use crate::read;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 use crate::{
     ClusterConfig, backup, keys, pgbouncer, postgres_parameters, slots, timing, unsafe_parameters, users,
 };
 
 /// Adds all contradictions in `tree` to `problems`.
-pub(crate) fn check(tree: &Node, problems: &mut Vec<Problem>) {
+pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
     logins(tree, problems);
     authentication(tree, problems);
     certificates(tree, problems);
@@ -35,7 +35,7 @@ pub(crate) fn check(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn logins(tree: &Node, problems: &mut Vec<Problem>) {
+fn logins(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for path in ["restapi.authentication", "ctl.authentication"] {
         let has = |key: &str| read::text(tree, &format!("{path}.{key}")).is_some();
         // A password file that cannot be read was already reported.
@@ -53,13 +53,13 @@ fn logins(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn authentication(tree: &Node, problems: &mut Vec<Problem>) {
+fn authentication(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for (whose, default) in [("superuser", "postgres"), ("replication", "replicator")] {
         let path = format!("postgresql.authentication.{whose}");
         let section = tree.at(&path);
         let username = read::text(tree, &format!("{path}.username"));
         let place = tree.place_of(&path);
-        if section.is_some_and(Node::is_section) && username.is_none() {
+        if section.is_some_and(YamlNode::is_section) && username.is_none() {
             let advice = format!("write username: {default}");
             problems.push(match whose {
                 // Use the same default as libpq. Patroni leaves this to libpq.
@@ -81,14 +81,14 @@ fn authentication(tree: &Node, problems: &mut Vec<Problem>) {
         }
     }
     let rewind = "postgresql.authentication.rewind";
-    if tree.at(rewind).is_some_and(Node::is_section)
+    if tree.at(rewind).is_some_and(YamlNode::is_section)
         && read::text(tree, &format!("{rewind}.username")).is_none()
     {
         let advice = "write its username, or remove the section: the superuser is used then";
         problems.push(Problem::error(&tree.place_of(rewind), rewind, "has no username", advice));
     }
     let known = ["superuser", "replication", "rewind"];
-    let section = tree.at("postgresql.authentication").map(Node::entries).unwrap_or_default();
+    let section = tree.at("postgresql.authentication").map(YamlNode::entries).unwrap_or_default();
     for entry in section.iter().filter(|e| !known.contains(&e.key.as_str())) {
         let advice = match keys::near(&entry.key, known.into_iter()) {
             Some(meant) => format!("did you mean {meant}?"),
@@ -98,7 +98,8 @@ fn authentication(tree: &Node, problems: &mut Vec<Problem>) {
         problems.push(Problem::warning(&entry.place, &path, "is ignored", advice));
     }
     for whose in section {
-        let empty = whose.node.entries().iter().find(|e| e.key == "password" && e.node.shape == Shape::Null);
+        let empty =
+            whose.node.entries().iter().find(|e| e.key == "password" && e.node.shape == YamlValue::Null);
         if let Some(entry) = empty {
             let path = format!("postgresql.authentication.{}.password", whose.key);
             let advice = "put it in quotes, since # begins a comment; or remove the line if there is none";
@@ -107,7 +108,7 @@ fn authentication(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn certificates(tree: &Node, problems: &mut Vec<Problem>) {
+fn certificates(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let has = |path: &str| read::text(tree, path).is_some();
     if has("restapi.keyfile") && !has("restapi.certfile") {
         problems.push(Problem::error(
@@ -143,10 +144,10 @@ fn certificates(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn tags(tree: &Node, problems: &mut Vec<Problem>) {
+fn tags(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for (flag, rank) in [("nofailover", "failover_priority"), ("nosync", "sync_priority")] {
         let (flag, rank) = (format!("tags.{flag}"), format!("tags.{rank}"));
-        let on = tree.at(&flag).and_then(Node::as_text).and_then(quantity::boolean);
+        let on = tree.at(&flag).and_then(YamlNode::as_text).and_then(quantity::boolean);
         let (Some(on), Some(priority)) = (on, read::integer(tree, &rank)) else { continue };
         if on == (priority > 0) {
             // Keep Patroni's sentence, because operators search for it in their logs.
@@ -161,7 +162,7 @@ fn tags(tree: &Node, problems: &mut Vec<Problem>) {
             problems.push(Problem::warning(&tree.place_of(&flag), &flag, found, advice));
         }
     }
-    for entry in tree.at("tags").map(Node::entries).unwrap_or_default() {
+    for entry in tree.at("tags").map(YamlNode::entries).unwrap_or_default() {
         let meant =
             keys::nearest(&["tags", &entry.key]).filter(|meant| *meant != format!("tags.{}", entry.key));
         if let Some(meant) = meant {
@@ -184,7 +185,7 @@ fn tags(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn ports(tree: &Node, problems: &mut Vec<Problem>) {
+fn ports(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let rest = read::text(tree, "restapi.listen").and_then(|t| Address::parse_own(&t));
     let postgres = read::text(tree, "postgresql.listen").and_then(|t| Listen::parse(&t));
     let (Some(rest), Some(postgres)) = (rest, postgres) else { return };
@@ -201,17 +202,18 @@ fn ports(tree: &Node, problems: &mut Vec<Problem>) {
 }
 
 /// Options that matriarch sets itself are only a warning, so that the node can start.
-fn programs(tree: &Node, problems: &mut Vec<Problem>) {
+fn programs(tree: &YamlNode, problems: &mut Vec<Problem>) {
     for base in ["", "bootstrap.dcs."] {
-        for (key, tool) in [("basebackup", Tool::Basebackup), ("rewind", Tool::Rewind)] {
+        for (key, tool) in [("basebackup", PostgresTool::Basebackup), ("rewind", PostgresTool::Rewind)] {
             let path = format!("{base}postgresql.{key}");
             let Some(node) = tree.at(&path) else { continue };
-            let (_, refused) = Arguments::read(node, &path, tool);
+            let (_, refused) = ToolArguments::read(node, &path, tool);
             problems.extend(refused.into_iter().map(|p| Problem { severity: Severity::Warning, ..p }));
         }
     }
     let place = tree.place_of("postgresql.custom_conf");
-    if place != Place::Missing && read::path(tree, "postgresql.custom_conf").is_some_and(|p| p.is_relative())
+    if place != ValueOrigin::Missing
+        && read::path(tree, "postgresql.custom_conf").is_some_and(|p| p.is_relative())
     {
         problems.push(Problem::warning(
             &place,
@@ -222,9 +224,9 @@ fn programs(tree: &Node, problems: &mut Vec<Problem>) {
     }
 }
 
-fn parameters_of_ours(tree: &Node, problems: &mut Vec<Problem>) {
+fn parameters_of_ours(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let synchronous = unsafe_parameters::is_synchronous(tree, "bootstrap.dcs.");
-    for entry in tree.at("postgresql.parameters").map(Node::entries).unwrap_or_default() {
+    for entry in tree.at("postgresql.parameters").map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
         let path = format!("postgresql.parameters.{name}");
         match managed_parameters::find(&name) {
@@ -245,7 +247,7 @@ fn parameters_of_ours(tree: &Node, problems: &mut Vec<Problem>) {
         }
     }
     let base = "bootstrap.dcs.postgresql.parameters";
-    for entry in tree.at(base).map(Node::entries).unwrap_or_default() {
+    for entry in tree.at(base).map(YamlNode::entries).unwrap_or_default() {
         let name = entry.key.to_ascii_lowercase();
         problems.extend(postgres_parameters::mistyped(&entry.place, &format!("{base}.{name}"), &name));
         let Some(value) = entry.node.as_text() else { continue };
@@ -262,7 +264,7 @@ fn parameters_of_ours(tree: &Node, problems: &mut Vec<Problem>) {
 }
 
 /// The recorder must not be in the data directory, because a clone replaces that directory.
-fn recorder(tree: &Node, problems: &mut Vec<Problem>) {
+fn recorder(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let key = "matriarch.recorder.dir";
     let (Some(dir), Some(data)) = (read::path(tree, key), read::path(tree, "postgresql.data_dir")) else {
         return;
@@ -279,7 +281,7 @@ fn recorder(tree: &Node, problems: &mut Vec<Problem>) {
 
 /// The quarantine must not be in the data directory. The only exception is a path that PostgreSQL's
 /// tools skip, for a data directory that is a mount point.
-fn quarantine(tree: &Node, problems: &mut Vec<Problem>) {
+fn quarantine(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let key = "matriarch.quarantine_dir";
     let (Some(quarantine), Some(data)) = (read::path(tree, key), read::path(tree, "postgresql.data_dir"))
     else {
@@ -300,7 +302,7 @@ fn quarantine(tree: &Node, problems: &mut Vec<Problem>) {
 }
 
 /// Checks the timing settings of a new cluster. A missing `ttl` gives no warning.
-fn first_settings(tree: &Node, problems: &mut Vec<Problem>) {
+fn first_settings(tree: &YamlNode, problems: &mut Vec<Problem>) {
     let Some(dcs) = tree.at("bootstrap.dcs") else { return };
     problems.extend(
         slots::problems(dcs).into_iter().chain(backup::problems(dcs)).map(|problem| Problem {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use crate::Secret;
 use crate::environment::{self, Environment};
 use crate::managed_parameters;
-use crate::problem::Place;
-use crate::tree::{Node, Shape};
+use crate::problem::ValueOrigin;
+use crate::tree::{YamlNode, YamlValue};
 use crate::write;
 
 /// The placeholder for values that the operator must write, as in Patroni.
@@ -43,7 +43,7 @@ const RUNS: &str = "The server of this node, which runs already: each password i
 
 /// What is known about the machine and its server.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Draft {
+pub struct SampleInput {
     /// The name of the node.
     pub name: String,
     /// The host name or address for other members.
@@ -85,20 +85,20 @@ pub struct RunningServer {
 
 /// The new configuration, and the settings that are not in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Drafted {
+pub struct SampleConfig {
     /// The YAML text.
     pub text: String,
     /// Settings of the server that were left out, with the reasons.
     pub left_out: Vec<String>,
 }
 
-impl Draft {
+impl SampleInput {
     /// Returns the configuration as YAML. With `secrets`, known passwords are included, otherwise
     /// placeholders.
     #[must_use]
-    pub fn write(&self, variables: impl Iterator<Item = (String, String)>, secrets: bool) -> Drafted {
+    pub fn write(&self, variables: impl Iterator<Item = (String, String)>, secrets: bool) -> SampleConfig {
         let Environment { tree: given, .. } = environment::read(variables);
-        let mut tree = Node::empty();
+        let mut tree = YamlNode::empty();
         put(&mut tree, "scope", PLACEHOLDER);
         put(&mut tree, "name", &self.name);
         put(&mut tree, "restapi.listen", "0.0.0.0:8008");
@@ -122,10 +122,10 @@ impl Draft {
         if !secrets {
             write::cover(&mut tree, PLACEHOLDER);
         }
-        Drafted { text: lines(&tree, self.server.is_some()), left_out }
+        SampleConfig { text: lines(&tree, self.server.is_some()), left_out }
     }
 
-    fn sample(&self, tree: &mut Node) {
+    fn sample(&self, tree: &mut YamlNode) {
         put(tree, "postgresql.listen", "0.0.0.0:5432");
         put(tree, "postgresql.connect_address", &format!("{}:5432", self.host));
         put(tree, "postgresql.data_dir", "/var/lib/postgresql/matriarch");
@@ -145,7 +145,7 @@ impl Draft {
         put(tree, "postgresql.parameters.password_encryption", "scram-sha-256");
     }
 
-    fn adopt(&self, server: &RunningServer, tree: &mut Node, left_out: &mut Vec<String>) {
+    fn adopt(&self, server: &RunningServer, tree: &mut YamlNode, left_out: &mut Vec<String>) {
         let setting =
             |name: &str| server.settings.get(name).map(String::as_str).filter(|text| !text.is_empty());
         if let Some(name) = setting("cluster_name") {
@@ -182,21 +182,21 @@ impl Draft {
             }
             let ours = managed_parameters::find(name);
             if let Some(owned) = ours.filter(|owned| !owned.accepts.accepts(value)) {
-                left_out.push(owned.refusal(&Place::Missing, name, value).to_string());
+                left_out.push(owned.refusal(&ValueOrigin::Missing, name, value).to_string());
                 continue;
             }
             let local = OF_THIS_NODE.contains(&name.as_str());
             let section = if local { "postgresql" } else { "bootstrap.dcs.postgresql" };
             // Parameter names of extensions contain dots.
             let section = format!("{section}.parameters");
-            let mut all = tree.at(&section).cloned().unwrap_or_else(Node::empty);
+            let mut all = tree.at(&section).cloned().unwrap_or_else(YamlNode::empty);
             all.set(name, exactly(value));
             tree.put(&section, all);
         }
     }
 }
 
-fn logins(tree: &mut Node, superuser: &BTreeMap<String, String>, password: Option<&Secret>) {
+fn logins(tree: &mut YamlNode, superuser: &BTreeMap<String, String>, password: Option<&Secret>) {
     for (word, value) in superuser {
         put(tree, &format!("postgresql.authentication.superuser.{word}"), value);
     }
@@ -206,23 +206,26 @@ fn logins(tree: &mut Node, superuser: &BTreeMap<String, String>, password: Optio
     put(tree, "postgresql.authentication.replication.password", PLACEHOLDER);
 }
 
-pub(crate) fn put(tree: &mut Node, path: &str, text: &str) {
-    let value = if text == "true" { Node::text(&Place::Missing, text) } else { exactly(text) };
+pub(crate) fn put(tree: &mut YamlNode, path: &str, text: &str) {
+    let value = if text == "true" { YamlNode::text(&ValueOrigin::Missing, text) } else { exactly(text) };
     tree.put(path, value);
 }
 
 /// Creates a text value. Only whole numbers are written without quotes.
-fn exactly(text: &str) -> Node {
+fn exactly(text: &str) -> YamlNode {
     let plain = text.parse::<u32>().is_ok_and(|number| number.to_string() == text);
-    Node { place: Place::Missing, shape: Shape::Text { text: text.to_owned(), plain } }
+    YamlNode { place: ValueOrigin::Missing, shape: YamlValue::Text { text: text.to_owned(), plain } }
 }
 
-pub(crate) fn list(items: &[String]) -> Node {
-    Node { place: Place::Missing, shape: Shape::List(items.iter().map(|item| exactly(item)).collect()) }
+pub(crate) fn list(items: &[String]) -> YamlNode {
+    YamlNode {
+        place: ValueOrigin::Missing,
+        shape: YamlValue::List(items.iter().map(|item| exactly(item)).collect()),
+    }
 }
 
 /// Writes the draft with its comments.
-fn lines(tree: &Node, runs: bool) -> String {
+fn lines(tree: &YamlNode, runs: bool) -> String {
     let explained = [
         ("scope", "The cluster, and this node in it: the same scope on every node, another name on each."),
         (
@@ -240,7 +243,7 @@ fn lines(tree: &Node, runs: bool) -> String {
 }
 
 /// Writes the sections in their usual order. `comments` has a section and its comment.
-pub(crate) fn with_comments(tree: &Node, comments: &[(&str, &str)]) -> String {
+pub(crate) fn with_comments(tree: &YamlNode, comments: &[(&str, &str)]) -> String {
     let order = ["scope", "namespace", "name", "log", "restapi", "ctl", "etcd", "etcd3", "raft", "bootstrap"];
     let rest = tree.entries().iter().map(|entry| entry.key.as_str()).filter(|key| !order.contains(key));
     let mut out = String::new();

@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::keys::{self, Acts, Key, Reach};
-use crate::value_type::Kind;
+use crate::keys::{self, ConfigKey, KeyEffect, KeyScope};
+use crate::value_type::ValueType;
 
 /// Sections in which the operator chooses names, for methods to create a cluster or a replica.
 const OPEN: [&str; 2] = ["bootstrap", "postgresql"];
@@ -12,7 +12,7 @@ const OPEN: [&str; 2] = ["bootstrap", "postgresql"];
 /// The schema of a node's file, in draft 2020-12.
 #[must_use]
 pub fn schema() -> Value {
-    let mut schema = section(&|key| key.reach != Reach::Dynamic);
+    let mut schema = section(&|key| key.reach != KeyScope::Dynamic);
     if let Some(fields) = schema.as_object_mut() {
         fields.insert("$schema".to_owned(), json!("https://json-schema.org/draft/2020-12/schema"));
         fields.insert("title".to_owned(), json!("The configuration of a node of matriarch"));
@@ -21,7 +21,7 @@ pub fn schema() -> Value {
 }
 
 /// The schema of all keys that belong into a document.
-fn section(belongs: &dyn Fn(&Key) -> bool) -> Value {
+fn section(belongs: &dyn Fn(&ConfigKey) -> bool) -> Value {
     let mut root = closed();
     for key in keys::all().filter(|key| belongs(key)) {
         let parts: Vec<&str> = key.path.split('.').collect();
@@ -60,9 +60,9 @@ fn put(section: &mut Value, path: &[&str], schema: Value) {
     put(place, rest, schema);
 }
 
-fn of(key: &Key) -> Value {
+fn of(key: &ConfigKey) -> Value {
     let mut schema = match key.kind {
-        Kind::Dynamic => section(&|key| key.reach != Reach::Local),
+        ValueType::Dynamic => section(&|key| key.reach != KeyScope::Local),
         kind => value(kind),
     };
     let mut text = key.says.to_owned();
@@ -70,9 +70,9 @@ fn of(key: &Key) -> Value {
         text += &format!(" Default: {}.", key.default);
     }
     let without_effect = match key.acts {
-        Acts::Now => None,
-        Acts::Later => Some("It has no effect yet.".to_owned()),
-        Acts::Never(why) => Some(format!("It has no effect: {why}.")),
+        KeyEffect::Now => None,
+        KeyEffect::Later => Some("It has no effect yet.".to_owned()),
+        KeyEffect::Never(why) => Some(format!("It has no effect: {why}.")),
     };
     if let Some(fields) = schema.as_object_mut() {
         if let Some(why) = without_effect {
@@ -85,18 +85,22 @@ fn of(key: &Key) -> Value {
 }
 
 /// The schema of a type. It accepts all that the daemon accepts, and a little more.
-fn value(kind: Kind) -> Value {
+fn value(kind: ValueType) -> Value {
     let scalar = json!(["string", "number", "boolean"]);
     let number =
         |low: i64, pattern: &str| json!({"type": ["number", "string"], "minimum": low, "pattern": pattern});
     match kind {
-        Kind::Text | Kind::Secret => json!({"type": scalar}),
-        Kind::Path | Kind::Address | Kind::OwnAddress | Kind::AddressOrHost | Kind::Listen => {
+        ValueType::Text | ValueType::Secret => json!({"type": scalar}),
+        ValueType::Path
+        | ValueType::Address
+        | ValueType::OwnAddress
+        | ValueType::AddressOrHost
+        | ValueType::Listen => {
             json!({"type": "string"})
         }
-        Kind::Url => json!({"type": "string", "pattern": "^https?://"}),
-        Kind::Bool => switch(),
-        Kind::Integer(low, high) => {
+        ValueType::Url => json!({"type": "string", "pattern": "^https?://"}),
+        ValueType::Bool => switch(),
+        ValueType::Integer(low, high) => {
             let mut limits = json!({"type": ["integer", "string"], "pattern": "^\\s*[-+]?[0-9]"});
             if let Some(fields) = limits.as_object_mut() {
                 let limit = |name: &str, value| (name.to_owned(), json!(value));
@@ -105,21 +109,23 @@ fn value(kind: Kind) -> Value {
             }
             limits
         }
-        Kind::Seconds(low) => number(low.cast_signed(), "^\\s*[0-9][0-9_.]*\\s*(us|ms|s|min|h|d)?\\s*$"),
-        Kind::Bytes(low) => number(low.cast_signed(), "^\\s*[0-9][0-9_.]*\\s*(B|[kKMGT]B?)?\\s*$"),
-        Kind::BytesOrOff => number(-1, "^\\s*-?[0-9][0-9_.]*\\s*(B|[kKMGT]B?)?\\s*$"),
-        Kind::Permissions => json!({"type": ["integer", "string"]}),
-        Kind::OneOf(words) => json!({"enum": words}),
-        Kind::Word(words) => one_of(words),
-        Kind::BoolOr(words) => json!({"anyOf": [switch(), one_of(words)]}),
-        Kind::Names | Kind::Format => json!({"type": ["string", "array"], "items": {"type": scalar}}),
-        Kind::Lines => json!({"type": "array", "items": {"type": scalar}}),
-        Kind::Texts => {
+        ValueType::Seconds(low) => number(low.cast_signed(), "^\\s*[0-9][0-9_.]*\\s*(us|ms|s|min|h|d)?\\s*$"),
+        ValueType::Bytes(low) => number(low.cast_signed(), "^\\s*[0-9][0-9_.]*\\s*(B|[kKMGT]B?)?\\s*$"),
+        ValueType::BytesOrOff => number(-1, "^\\s*-?[0-9][0-9_.]*\\s*(B|[kKMGT]B?)?\\s*$"),
+        ValueType::Permissions => json!({"type": ["integer", "string"]}),
+        ValueType::OneOf(words) => json!({"enum": words}),
+        ValueType::Word(words) => one_of(words),
+        ValueType::BoolOr(words) => json!({"anyOf": [switch(), one_of(words)]}),
+        ValueType::Names | ValueType::Format => {
+            json!({"type": ["string", "array"], "items": {"type": scalar}})
+        }
+        ValueType::Lines => json!({"type": "array", "items": {"type": scalar}}),
+        ValueType::Texts => {
             json!({"type": "object", "additionalProperties": {"type": ["string", "number", "boolean", "null"]}})
         }
-        Kind::Options => json!({"type": ["array", "object"]}),
-        Kind::Section | Kind::Dynamic => json!({"type": "object"}),
-        Kind::Anything => Value::Object(Map::new()),
+        ValueType::Options => json!({"type": ["array", "object"]}),
+        ValueType::Section | ValueType::Dynamic => json!({"type": "object"}),
+        ValueType::Anything => Value::Object(Map::new()),
     }
 }
 

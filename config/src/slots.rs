@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::problem::Problem;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 use crate::{keys, read};
 
 /// A replication slot on every node that can become leader.
@@ -55,7 +55,7 @@ const SECTIONS: [&str; 3] = ["permanent_replication_slots", "permanent_slots", "
 const LONGEST: usize = 63;
 
 /// Reads the permanent slots, and the problems of invalid ones.
-pub(crate) fn permanent(tree: &Node) -> (BTreeMap<String, PermanentSlot>, Vec<Problem>) {
+pub(crate) fn permanent(tree: &YamlNode) -> (BTreeMap<String, PermanentSlot>, Vec<Problem>) {
     let (mut slots, mut problems) = (BTreeMap::new(), Vec::new());
     let section = SECTIONS.iter().find_map(|name| {
         let node = tree.get(name)?;
@@ -72,17 +72,17 @@ pub(crate) fn permanent(tree: &Node) -> (BTreeMap<String, PermanentSlot>, Vec<Pr
     (slots, problems)
 }
 
-fn slot(name: &str, node: &Node) -> Result<PermanentSlot, (&'static str, &'static str)> {
+fn slot(name: &str, node: &YamlNode) -> Result<PermanentSlot, (&'static str, &'static str)> {
     let legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     if name.is_empty() || name.len() > LONGEST || !name.chars().all(legal) {
         let advice = "use lower-case letters, digits and underscores, at most 63";
         return Err(("is not a name that a replication slot can have", advice));
     }
     match &node.shape {
-        Shape::Null | Shape::Map(_) => {}
+        YamlValue::Null | YamlValue::Map(_) => {}
         // As in Patroni, an empty value means a physical slot.
-        Shape::Text { text, .. } if matches!(text.as_str(), "" | "0" | "false") => {}
-        Shape::Text { .. } | Shape::List(_) => {
+        YamlValue::Text { text, .. } if matches!(text.as_str(), "" | "0" | "false") => {}
+        YamlValue::Text { .. } | YamlValue::List(_) => {
             let advice = "write a section such as {type: physical}, or {type: logical, database: app, plugin: pgoutput}";
             return Err(("does not describe a replication slot", advice));
         }
@@ -106,13 +106,13 @@ fn slot(name: &str, node: &Node) -> Result<PermanentSlot, (&'static str, &'stati
 
 /// Reads the slots that must not be dropped. An empty or unreadable entry matches all slots.
 /// Invalid permanent slots are not dropped either.
-pub(crate) fn ignored(tree: &Node) -> (Vec<SlotMatcher>, Vec<Problem>) {
+pub(crate) fn ignored(tree: &YamlNode) -> (Vec<SlotMatcher>, Vec<Problem>) {
     let mut problems = Vec::new();
     let mut matchers: Vec<SlotMatcher> = permanent(tree).1.into_iter().map(|bad| named(&bad.path)).collect();
     let Some(node) = tree.get("ignore_slots") else { return (matchers, problems) };
     let list = match &node.shape {
-        Shape::List(list) => list.as_slice(),
-        Shape::Text { text, .. } if text.is_empty() => &[],
+        YamlValue::List(list) => list.as_slice(),
+        YamlValue::Text { text, .. } if text.is_empty() => &[],
         _ => std::slice::from_ref(node),
     };
     for item in list {
@@ -140,7 +140,7 @@ pub(crate) fn ignored(tree: &Node) -> (Vec<SlotMatcher>, Vec<Problem>) {
 
 /// Reports unclear entries. They are still used, because an entry that matches more slots only
 /// prevents more drops.
-fn unclear(item: &Node) -> Vec<Problem> {
+fn unclear(item: &YamlNode) -> Vec<Problem> {
     let (path, fields) = ("ignore_slots", ["name", "type", "database", "plugin"]);
     let mut problems = Vec::new();
     for entry in item.entries().iter().filter(|entry| !fields.contains(&&*entry.key)) {
@@ -174,6 +174,6 @@ fn named(path: &str) -> SlotMatcher {
 }
 
 /// All problems of both sections.
-pub(crate) fn problems(tree: &Node) -> Vec<Problem> {
+pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
     [permanent(tree).1, ignored(tree).1].concat()
 }

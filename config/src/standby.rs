@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The source of a standby cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub(crate) const RECOVERY: [&str; 3] =
     ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];
 
 /// Reads the section if it names a source.
-pub(crate) fn read(tree: &Node) -> Option<StandbyCluster> {
+pub(crate) fn read(tree: &YamlNode) -> Option<StandbyCluster> {
     let section = tree.get("standby_cluster")?;
     let names_source =
         ["host", "port", "restore_command"].iter().any(|key| read::text(section, key).is_some());

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use crate::Address;
 use crate::RaftConfig;
 use crate::Secret;
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The store of a node.
 #[derive(Debug, Clone, PartialEq)]
@@ -67,7 +67,7 @@ impl StoreConfig {
     /// Reads the store of a node. Without a section, only a cluster with a single member
     /// (`matriarch.single`) gets its own embedded store. Other nodes get none, so that copies of
     /// one file cannot create several clusters.
-    pub(crate) fn from_tree(tree: &Node, problems: &mut Vec<Problem>) -> Option<Self> {
+    pub(crate) fn from_tree(tree: &YamlNode, problems: &mut Vec<Problem>) -> Option<Self> {
         let others: Vec<_> = OTHERS.iter().filter(|(key, _)| tree.get(key).is_some()).collect();
         let section = ["etcd3", "etcd", "raft"].into_iter().find(|key| tree.get(key).is_some());
         for (key, name) in others {
@@ -127,14 +127,14 @@ impl StoreConfig {
     }
 
     /// Returns true if the file names a store that matriarch does not support.
-    pub(crate) fn is_another(tree: &Node) -> bool {
+    pub(crate) fn is_another(tree: &YamlNode) -> bool {
         OTHERS.iter().any(|(key, _)| tree.get(key).is_some())
     }
 
     /// etcd on this machine, the default of the command line program.
     pub(crate) fn on_this_machine(problems: &mut Vec<Problem>) -> Self {
         problems.push(Problem::warning(
-            &Place::Missing,
+            &ValueOrigin::Missing,
             "etcd3",
             format!("is missing, and so is raft: the store is looked for at {DEFAULT_URL}"),
             "write raft: with partner_addrs, or etcd3: with hosts: [host1:2379, host2:2379, host3:2379]",
@@ -175,7 +175,7 @@ impl EtcdConfig {
         }
     }
 
-    fn from_section(tree: &Node, section: &str, problems: &mut Vec<Problem>) -> Self {
+    fn from_section(tree: &YamlNode, section: &str, problems: &mut Vec<Problem>) -> Self {
         let at = |key: &str| format!("{section}.{key}");
         let cacert = read::path(tree, &at("cacert"));
         let user = match (read::text(tree, &at("username")), read::secret(tree, &at("password"))) {
@@ -203,7 +203,7 @@ impl EtcdConfig {
 }
 
 /// Reads the addresses in Patroni's order of preference: proxy, srv, hosts, host, url.
-fn endpoints(tree: &Node, section: &str, tls: bool, problems: &mut Vec<Problem>) -> Endpoints {
+fn endpoints(tree: &YamlNode, section: &str, tls: bool, problems: &mut Vec<Problem>) -> Endpoints {
     let at = |key: &str| format!("{section}.{key}");
     let given = |key: &str| read::text(tree, &at(key));
     let scheme = given("protocol").unwrap_or_else(|| if tls { "https" } else { "http" }.to_owned());

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::NodeName;
 use crate::quantity;
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The tags of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ const QUIET: &[&str] = &["clonefrom", "nofailover", "noloadbalance", "nosync", "
 
 impl Tags {
     /// Reads the section `tags` of a checked tree.
-    pub(crate) fn from_tree(tree: &Node) -> Self {
+    pub(crate) fn from_tree(tree: &YamlNode) -> Self {
         let on = |name: &str| read::boolean(tree, &format!("tags.{name}"), false);
         let priority = |name: &str| read::integer(tree, &format!("tags.{name}"));
         let given = |name: &str| tree.at("tags").is_some_and(|t| t.get(name).is_some());
@@ -49,7 +49,7 @@ impl Tags {
         // leader.
         let own = read::text(tree, "name");
         let from = read::text(tree, "tags.replicatefrom").filter(|from| own.as_ref() != Some(from));
-        let published = tree.at("tags").map(Node::entries).unwrap_or_default().iter().filter(|entry| {
+        let published = tree.at("tags").map(YamlNode::entries).unwrap_or_default().iter().filter(|entry| {
             let off =
                 entry.node.as_text().is_none_or(|t| quantity::boolean(t) == Some(false) || t.is_empty());
             let contradicted = (entry.key == "nofailover" && given("failover_priority"))
@@ -83,7 +83,7 @@ impl Tags {
     }
 }
 
-fn publishable(name: &str, node: &Node) -> serde_json::Value {
+fn publishable(name: &str, node: &YamlNode) -> serde_json::Value {
     let flag = QUIET.contains(&name).then(|| node.as_text().and_then(quantity::boolean)).flatten();
     flag.map_or_else(|| node.to_json(), serde_json::Value::Bool)
 }

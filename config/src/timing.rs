@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use crate::ClusterConfig;
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// The minimum `ttl` in Patroni. From this value on, Patroni's rules are used exactly.
 const PATRONI: Duration = Duration::from_secs(20);
@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const SHORTEST_SILENCE: Duration = Duration::from_millis(300);
 
 /// Adjusts the three values (as in Patroni). Below 20 s, each gets about a third.
-pub(crate) fn adjust(config: &mut ClusterConfig, tree: &Node, prefix: &str, problems: &mut Vec<Problem>) {
+pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, problems: &mut Vec<Problem>) {
     let silence = config.failure_timeout;
     if !silence.is_zero() && silence < SHORTEST_SILENCE {
         config.failure_timeout = SHORTEST_SILENCE;
@@ -110,7 +110,7 @@ fn share(ttl: Duration) -> String {
 }
 
 /// Warns about a short `ttl`, if it causes problems with this store.
-pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &Place, path: &str) -> Option<Problem> {
+pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &ValueOrigin, path: &str) -> Option<Problem> {
     let cannot = match ttl.as_secs() {
         10.. => return None,
         // An election of the embedded store takes less than twice its `max_timeout`.

@@ -3,58 +3,58 @@
 
 use serde_json::Value;
 
-use crate::problem::Place;
+use crate::problem::ValueOrigin;
 use crate::quantity;
 
 /// A value with its place.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Node {
-    pub(crate) place: Place,
-    pub(crate) shape: Shape,
+pub(crate) struct YamlNode {
+    pub(crate) place: ValueOrigin,
+    pub(crate) shape: YamlValue,
 }
 
 /// The kind of a value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Shape {
+pub(crate) enum YamlValue {
     Null,
     /// A scalar as written. `plain` means that it may be read as a number or boolean.
     Text {
         text: String,
         plain: bool,
     },
-    List(Vec<Node>),
+    List(Vec<YamlNode>),
     /// Entries in the order of the file, with unique keys.
-    Map(Vec<Entry>),
+    Map(Vec<YamlEntry>),
 }
 
 /// A key of a map with its value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Entry {
+pub(crate) struct YamlEntry {
     pub(crate) key: String,
-    pub(crate) place: Place,
-    pub(crate) node: Node,
+    pub(crate) place: ValueOrigin,
+    pub(crate) node: YamlNode,
 }
 
-impl Node {
+impl YamlNode {
     pub(crate) fn empty() -> Self {
-        Self { place: Place::Missing, shape: Shape::Map(Vec::new()) }
+        Self { place: ValueOrigin::Missing, shape: YamlValue::Map(Vec::new()) }
     }
 
-    pub(crate) fn text(place: &Place, text: &str) -> Self {
-        Self { place: place.clone(), shape: Shape::Text { text: text.to_owned(), plain: true } }
+    pub(crate) fn text(place: &ValueOrigin, text: &str) -> Self {
+        Self { place: place.clone(), shape: YamlValue::Text { text: text.to_owned(), plain: true } }
     }
 
     /// Converts a JSON document. All values get the same place.
-    pub(crate) fn from_json(value: &Value, place: &Place) -> Self {
+    pub(crate) fn from_json(value: &Value, place: &ValueOrigin) -> Self {
         let shape = match value {
-            Value::Null => Shape::Null,
-            Value::Bool(on) => Shape::Text { text: on.to_string(), plain: true },
-            Value::Number(number) => Shape::Text { text: number.to_string(), plain: true },
-            Value::String(text) => Shape::Text { text: text.clone(), plain: false },
-            Value::Array(list) => Shape::List(list.iter().map(|v| Self::from_json(v, place)).collect()),
-            Value::Object(map) => Shape::Map(
+            Value::Null => YamlValue::Null,
+            Value::Bool(on) => YamlValue::Text { text: on.to_string(), plain: true },
+            Value::Number(number) => YamlValue::Text { text: number.to_string(), plain: true },
+            Value::String(text) => YamlValue::Text { text: text.clone(), plain: false },
+            Value::Array(list) => YamlValue::List(list.iter().map(|v| Self::from_json(v, place)).collect()),
+            Value::Object(map) => YamlValue::Map(
                 map.iter()
-                    .map(|(key, v)| Entry {
+                    .map(|(key, v)| YamlEntry {
                         key: key.clone(),
                         place: place.clone(),
                         node: Self::from_json(v, place),
@@ -67,33 +67,33 @@ impl Node {
 
     pub(crate) fn as_text(&self) -> Option<&str> {
         match &self.shape {
-            Shape::Text { text, .. } => Some(text),
+            YamlValue::Text { text, .. } => Some(text),
             _ => None,
         }
     }
 
     pub(crate) fn is_section(&self) -> bool {
-        matches!(self.shape, Shape::Map(_))
+        matches!(self.shape, YamlValue::Map(_))
     }
 
     pub(crate) fn as_list(&self) -> Option<&[Self]> {
         match &self.shape {
-            Shape::List(list) => Some(list),
+            YamlValue::List(list) => Some(list),
             _ => None,
         }
     }
 
     /// The entries of a map. Empty for other values.
-    pub(crate) fn entries(&self) -> &[Entry] {
+    pub(crate) fn entries(&self) -> &[YamlEntry] {
         match &self.shape {
-            Shape::Map(entries) => entries,
+            YamlValue::Map(entries) => entries,
             _ => &[],
         }
     }
 
     /// The value of `key`. Null counts as missing, as in Patroni.
     pub(crate) fn get(&self, key: &str) -> Option<&Self> {
-        self.entries().iter().find(|e| e.key == key).map(|e| &e.node).filter(|n| n.shape != Shape::Null)
+        self.entries().iter().find(|e| e.key == key).map(|e| &e.node).filter(|n| n.shape != YamlValue::Null)
     }
 
     /// The value at a path with dots.
@@ -102,7 +102,7 @@ impl Node {
     }
 
     /// The place of the value at `path`, or of the nearest section above it.
-    pub(crate) fn place_of(&self, path: &str) -> Place {
+    pub(crate) fn place_of(&self, path: &str) -> ValueOrigin {
         let mut node = self;
         for key in path.split('.') {
             match node.get(key) {
@@ -124,14 +124,14 @@ impl Node {
             *self = value;
             return;
         };
-        if !matches!(self.shape, Shape::Map(_)) {
-            self.shape = Shape::Map(Vec::new());
+        if !matches!(self.shape, YamlValue::Map(_)) {
+            self.shape = YamlValue::Map(Vec::new());
         }
-        let Shape::Map(entries) = &mut self.shape else { return };
+        let YamlValue::Map(entries) = &mut self.shape else { return };
         if !entries.iter().any(|e| e.key == *key) {
             let place = value.place.clone();
-            let node = Self { place: place.clone(), shape: Shape::Null };
-            entries.push(Entry { key: (*key).to_owned(), place, node });
+            let node = Self { place: place.clone(), shape: YamlValue::Null };
+            entries.push(YamlEntry { key: (*key).to_owned(), place, node });
         }
         if let Some(entry) = entries.iter_mut().find(|e| e.key == *key) {
             entry.node.put_at(rest, value);
@@ -143,20 +143,20 @@ impl Node {
         let parts: Vec<&str> = path.iter().map(String::as_str).collect();
         let replacement = parts.iter().try_fold(good, |node, key| node.get(key)).cloned();
         let place = self.place.clone();
-        self.put_at(&parts, replacement.unwrap_or(Self { place, shape: Shape::Null }));
+        self.put_at(&parts, replacement.unwrap_or(Self { place, shape: YamlValue::Null }));
     }
 
     /// Sets the value of one key, which may contain dots.
     pub(crate) fn set(&mut self, key: &str, value: Self) {
         self.take(key);
-        if let Shape::Map(entries) = &mut self.shape {
-            entries.push(Entry { key: key.to_owned(), place: value.place.clone(), node: value });
+        if let YamlValue::Map(entries) = &mut self.shape {
+            entries.push(YamlEntry { key: key.to_owned(), place: value.place.clone(), node: value });
         }
     }
 
     /// Removes a key from a map and returns its value.
     pub(crate) fn take(&mut self, key: &str) -> Option<Self> {
-        let Shape::Map(entries) = &mut self.shape else { return None };
+        let YamlValue::Map(entries) = &mut self.shape else { return None };
         let index = entries.iter().position(|e| e.key == key)?;
         Some(entries.remove(index).node)
     }
@@ -164,21 +164,21 @@ impl Node {
     /// Merges `over` into this map: maps are merged, other values replace, null removes.
     pub(crate) fn merge(&mut self, over: Self) {
         let over_entries = match over.shape {
-            Shape::Map(entries) => entries,
+            YamlValue::Map(entries) => entries,
             shape => {
                 *self = Self { place: over.place, shape };
                 return;
             }
         };
-        if !matches!(self.shape, Shape::Map(_)) {
-            *self = Self { place: over.place, shape: Shape::Map(Vec::new()) };
+        if !matches!(self.shape, YamlValue::Map(_)) {
+            *self = Self { place: over.place, shape: YamlValue::Map(Vec::new()) };
         }
-        let Shape::Map(entries) = &mut self.shape else { return };
+        let YamlValue::Map(entries) = &mut self.shape else { return };
         for entry in over_entries {
             let existing = entries.iter().position(|e| e.key == entry.key);
             match (existing.and_then(|i| entries.get_mut(i)), &entry.node.shape) {
-                (Some(_), Shape::Null) => entries.retain(|e| e.key != entry.key),
-                (Some(old), Shape::Map(_)) if matches!(old.node.shape, Shape::Map(_)) => {
+                (Some(_), YamlValue::Null) => entries.retain(|e| e.key != entry.key),
+                (Some(old), YamlValue::Map(_)) if matches!(old.node.shape, YamlValue::Map(_)) => {
                     old.node.merge(entry.node);
                 }
                 (Some(old), _) => *old = entry,
@@ -199,12 +199,12 @@ impl Node {
 
     fn json(&self, exact: bool) -> Value {
         match &self.shape {
-            Shape::Null => Value::Null,
-            Shape::Text { text, plain: false } => Value::String(text.clone()),
-            Shape::Text { text, plain: true } if exact => quantity::exact_json(text),
-            Shape::Text { text, plain: true } => quantity::yaml_json(text),
-            Shape::List(list) => Value::Array(list.iter().map(|n| n.json(exact)).collect()),
-            Shape::Map(entries) => Value::Object(
+            YamlValue::Null => Value::Null,
+            YamlValue::Text { text, plain: false } => Value::String(text.clone()),
+            YamlValue::Text { text, plain: true } if exact => quantity::exact_json(text),
+            YamlValue::Text { text, plain: true } => quantity::yaml_json(text),
+            YamlValue::List(list) => Value::Array(list.iter().map(|n| n.json(exact)).collect()),
+            YamlValue::Map(entries) => Value::Object(
                 entries
                     .iter()
                     .map(|e| {
@@ -219,13 +219,13 @@ impl Node {
     /// Describes the value for a message.
     pub(crate) fn shown(&self) -> String {
         match &self.shape {
-            Shape::Null => "empty".to_owned(),
-            Shape::Text { text, .. } if text.chars().count() > 60 => {
+            YamlValue::Null => "empty".to_owned(),
+            YamlValue::Text { text, .. } if text.chars().count() > 60 => {
                 format!("\"{}…\"", text.chars().take(60).collect::<String>())
             }
-            Shape::Text { text, .. } => format!("{text:?}"),
-            Shape::List(_) => "a list".to_owned(),
-            Shape::Map(_) => "a section".to_owned(),
+            YamlValue::Text { text, .. } => format!("{text:?}"),
+            YamlValue::List(_) => "a list".to_owned(),
+            YamlValue::Map(_) => "a section".to_owned(),
         }
     }
 }

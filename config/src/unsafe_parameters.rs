@@ -1,18 +1,18 @@
 //! Warns about Postgres parameters that can lose data, such as `fsync = off`.
 
-use crate::problem::{Place, Problem};
+use crate::problem::{Problem, ValueOrigin};
 use crate::read;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 
 /// Returns true if synchronous replication is on in the document below `prefix`.
-pub(crate) fn is_synchronous(tree: &Node, prefix: &str) -> bool {
+pub(crate) fn is_synchronous(tree: &YamlNode, prefix: &str) -> bool {
     let mode = read::text(tree, &format!("{prefix}synchronous_mode"));
     mode.is_some_and(|mode| !is_off(&mode))
 }
 
 /// The warning for this value, if it can lose data.
 pub(crate) fn problem(
-    place: &Place,
+    place: &ValueOrigin,
     path: &str,
     (name, value): (&str, &str),
     synchronous: bool,

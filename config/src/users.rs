@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 use crate::problem::Problem;
-use crate::tree::Node;
+use crate::tree::YamlNode;
 use crate::{quantity, read};
 
 /// The name of the section.
@@ -16,7 +16,7 @@ const MEMORY: u32 = 64 * 1024;
 /// The permissions of a user. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Right {
+pub enum UserRight {
     /// Read only.
     Read,
     /// Request actions, and confirm the user's own requests.
@@ -28,7 +28,7 @@ pub enum Right {
 
 /// A user or program with its own login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct User {
+pub struct RestUser {
     /// The unique name.
     pub name: String,
     /// The hash of the password.
@@ -36,7 +36,7 @@ pub struct User {
     /// The SHA-256 fingerprint of a client certificate (DER).
     pub certificate: Option<[u8; 32]>,
     /// The permissions.
-    pub right: Right,
+    pub right: UserRight,
     /// The user is a program: it can request actions, but never approve them.
     pub automation: bool,
     /// The user who knows the password of this program. This user cannot approve its requests.
@@ -103,18 +103,18 @@ fn fingerprint(text: &str) -> Option<[u8; 32]> {
 }
 
 /// Reads the users of a checked tree.
-pub(crate) fn users(tree: &Node) -> Vec<User> {
-    let entries = tree.at(USERS).map(Node::entries).unwrap_or_default();
+pub(crate) fn users(tree: &YamlNode) -> Vec<RestUser> {
+    let entries = tree.at(USERS).map(YamlNode::entries).unwrap_or_default();
     let users = entries.iter().map(|entry| {
-        let text = |key: &str| entry.node.get(key).and_then(Node::as_text);
-        User {
+        let text = |key: &str| entry.node.get(key).and_then(YamlNode::as_text);
+        RestUser {
             name: entry.key.clone(),
             password: text("password").and_then(PasswordHash::parse),
             certificate: text("certificate").and_then(fingerprint),
             right: match text("role") {
-                Some("read") => Right::Read,
-                Some("approve") => Right::Approve,
-                _ => Right::Operate,
+                Some("read") => UserRight::Read,
+                Some("approve") => UserRight::Approve,
+                _ => UserRight::Operate,
             },
             automation: text("automation").and_then(quantity::boolean).unwrap_or(false),
             owner: text("owner").map(str::to_owned),
@@ -124,12 +124,12 @@ pub(crate) fn users(tree: &Node) -> Vec<User> {
 }
 
 /// Adds the problems of the users.
-pub(crate) fn check(tree: &Node, problems: &mut Vec<Problem>) {
-    let entries = tree.at(USERS).map(Node::entries).unwrap_or_default();
+pub(crate) fn check(tree: &YamlNode, problems: &mut Vec<Problem>) {
+    let entries = tree.at(USERS).map(YamlNode::entries).unwrap_or_default();
     let shared = read::text(tree, "restapi.authentication.username");
     for entry in entries {
         let path = format!("{USERS}.{}", entry.key);
-        let text = |key: &str| entry.node.get(key).and_then(Node::as_text);
+        let text = |key: &str| entry.node.get(key).and_then(YamlNode::as_text);
         let mut wrong = |found: &str, advice: &str| {
             problems.push(Problem::error(&entry.place, &path, found, advice));
         };

@@ -2,11 +2,11 @@
 
 use crate::address::{Address, Listen};
 use crate::quantity;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum ValueType {
     Text,
     /// Text that must not appear in messages.
     Secret,
@@ -53,10 +53,10 @@ pub(crate) enum Kind {
     Anything,
 }
 
-pub(crate) const ANY_INTEGER: Kind = Kind::Integer(i64::MIN, i64::MAX);
-pub(crate) const COUNT: Kind = Kind::Integer(0, i64::MAX);
+pub(crate) const ANY_INTEGER: ValueType = ValueType::Integer(i64::MIN, i64::MAX);
+pub(crate) const COUNT: ValueType = ValueType::Integer(0, i64::MAX);
 
-impl Kind {
+impl ValueType {
     /// Returns true if the value must not be shown.
     pub(crate) fn is_secret(self) -> bool {
         self == Self::Secret
@@ -64,15 +64,15 @@ impl Kind {
 
     /// Finds the part of `node` with the wrong type: the node itself, or one of its entries with
     /// its name.
-    pub(crate) fn culprit(self, node: &Node) -> Option<(&Node, Option<&str>)> {
+    pub(crate) fn culprit(self, node: &YamlNode) -> Option<(&YamlNode, Option<&str>)> {
         if self.accepts(node) {
             return None;
         }
         let named = match (self, &node.shape) {
-            (Self::Texts, Shape::Map(entries)) => {
+            (Self::Texts, YamlValue::Map(entries)) => {
                 entries.iter().find(|e| !is_scalar(&e.node)).map(|e| (&e.node, Some(e.key.as_str())))
             }
-            (Self::Names | Self::Lines, Shape::List(list)) => {
+            (Self::Names | Self::Lines, YamlValue::List(list)) => {
                 list.iter().find(|item| item.as_text().is_none()).map(|item| (item, None))
             }
             _ => None,
@@ -81,7 +81,7 @@ impl Kind {
     }
 
     /// Returns true if `node` has this type.
-    fn accepts(self, node: &Node) -> bool {
+    fn accepts(self, node: &YamlNode) -> bool {
         let text = node.as_text();
         let read = |test: &dyn Fn(&str) -> bool| text.is_some_and(test);
         match self {
@@ -109,17 +109,17 @@ impl Kind {
             Self::Lines => node.as_list().is_some_and(all_texts),
             Self::Format => read(&|t| !t.is_empty()) || node.as_list().is_some(),
             Self::Texts => match &node.shape {
-                Shape::Map(entries) => entries.iter().all(|e| is_scalar(&e.node)),
+                YamlValue::Map(entries) => entries.iter().all(|e| is_scalar(&e.node)),
                 _ => false,
             },
             Self::Options => match &node.shape {
-                Shape::Map(entries) => {
+                YamlValue::Map(entries) => {
                     entries.iter().all(|e| is_scalar(&e.node) || e.node.as_list().is_some())
                 }
-                Shape::List(list) => list.iter().all(|n| n.as_text().is_some() || n.entries().len() == 1),
+                YamlValue::List(list) => list.iter().all(|n| n.as_text().is_some() || n.entries().len() == 1),
                 _ => false,
             },
-            Self::Section | Self::Dynamic => matches!(node.shape, Shape::Map(_)),
+            Self::Section | Self::Dynamic => matches!(node.shape, YamlValue::Map(_)),
             Self::Anything => true,
         }
     }
@@ -158,7 +158,7 @@ impl Kind {
     }
 
     /// The number after the colon, if it is not a valid port.
-    pub(crate) fn wrong_port(self, node: &Node) -> Option<&str> {
+    pub(crate) fn wrong_port(self, node: &YamlNode) -> Option<&str> {
         let (_, port) = node.as_text()?.trim().rsplit_once(':')?;
         let number = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
         let none = port.parse::<u16>().ok().is_none_or(|port| port == 0);
@@ -224,10 +224,10 @@ impl Kind {
     }
 }
 
-fn is_scalar(node: &Node) -> bool {
-    matches!(node.shape, Shape::Null | Shape::Text { .. })
+fn is_scalar(node: &YamlNode) -> bool {
+    matches!(node.shape, YamlValue::Null | YamlValue::Text { .. })
 }
 
-fn all_texts(list: &[Node]) -> bool {
+fn all_texts(list: &[YamlNode]) -> bool {
     list.iter().all(|node| node.as_text().is_some())
 }

@@ -3,7 +3,7 @@
 
 /// A feature of Postgres from a certain major version on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ability {
+pub enum VersionFeature {
     /// `wal_keep_size` replaces `wal_keep_segments`.
     WalKeepSize,
     /// A standby changes its upstream after a reload.
@@ -26,7 +26,7 @@ pub enum Ability {
     SyncsSlots,
 }
 
-impl Ability {
+impl VersionFeature {
     /// The first major version with this feature.
     const fn since(self) -> u32 {
         match self {
@@ -54,11 +54,11 @@ impl Ability {
 
 #[cfg(test)]
 mod tests {
-    use super::Ability;
+    use super::VersionFeature;
 
     #[test]
     fn both_forms_of_a_version_say_the_same() {
-        assert!(Ability::SyncsSlots.of(170_000) && Ability::SyncsSlots.of_major(17));
-        assert!(!Ability::SyncsSlots.of(160_099) && !Ability::SyncsSlots.of_major(16));
+        assert!(VersionFeature::SyncsSlots.of(170_000) && VersionFeature::SyncsSlots.of_major(17));
+        assert!(!VersionFeature::SyncsSlots.of(160_099) && !VersionFeature::SyncsSlots.of_major(16));
     }
 }

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use crate::check::{self, Document};
-use crate::log::Log;
-use crate::problem::{Place, Problem, Problems};
-use crate::tree::Node;
+use crate::check::{self, DocumentKind};
+use crate::log::LogConfig;
+use crate::problem::{Problem, Problems, ValueOrigin};
+use crate::tree::YamlNode;
 use crate::{RaftConfig, environment, load};
 
 /// The settings of a witness.
@@ -15,7 +15,7 @@ pub struct WitnessConfig {
     /// The settings of its member of the embedded store.
     pub raft: RaftConfig,
     /// The log settings.
-    pub log: Log,
+    pub log: LogConfig,
     /// Warnings for the operator.
     pub warnings: Vec<Problem>,
 }
@@ -30,12 +30,12 @@ pub fn load_witness(
 ) -> Result<WitnessConfig, Problems> {
     let mut problems = Vec::new();
     let tree = load::gather(path, environment::read(environment), &mut problems)?;
-    problems.extend(check::check(&tree, Document::Local, &load::methods(&tree)).problems);
+    problems.extend(check::check(&tree, DocumentKind::Local, &load::methods(&tree)).problems);
     problems.retain(|problem| ["raft", "log"].contains(&problem.path.split('.').next().unwrap_or_default()));
     let config = WitnessConfig {
         // Ignore the name, because it belongs to the node whose file the witness reads.
         raft: RaftConfig { name: None, ..RaftConfig::from_tree(&tree, &mut problems) },
-        log: Log::from_tree(&tree),
+        log: LogConfig::from_tree(&tree),
         warnings: Vec::new(),
     };
     if tree.get("raft").is_some() && config.raft.self_addr.is_none() {
@@ -50,8 +50,8 @@ pub fn load_witness(
     }
 }
 
-fn no_member(tree: &Node, path: &str) -> Problem {
-    let place = if tree.get("raft").is_some() { tree.place_of(path) } else { Place::Missing };
+fn no_member(tree: &YamlNode, path: &str) -> Problem {
+    let place = if tree.get("raft").is_some() { tree.place_of(path) } else { ValueOrigin::Missing };
     let advice = "write raft: with data_dir, self_addr and, as partner_addrs, the two database hosts";
     Problem::error(&place, path, "is missing, and a witness is only a member of the embedded store", advice)
 }

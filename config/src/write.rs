@@ -3,7 +3,7 @@
 use serde::{Serialize, Serializer};
 
 use crate::keys;
-use crate::tree::{Node, Shape};
+use crate::tree::{YamlNode, YamlValue};
 
 /// Converts a value to YAML in block style.
 #[must_use]
@@ -13,38 +13,38 @@ pub fn yaml(value: &impl Serialize) -> String {
     serde_saphyr::to_string_with_options(value, options).unwrap_or_default()
 }
 
-impl Serialize for Node {
+impl Serialize for YamlNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.shape {
-            Shape::List(list) => serializer.collect_seq(list),
-            Shape::Map(entries) => serializer.collect_map(entries.iter().map(|e| (&e.key, &e.node))),
-            Shape::Null | Shape::Text { .. } => self.exact_json().serialize(serializer),
+            YamlValue::List(list) => serializer.collect_seq(list),
+            YamlValue::Map(entries) => serializer.collect_map(entries.iter().map(|e| (&e.key, &e.node))),
+            YamlValue::Null | YamlValue::Text { .. } => self.exact_json().serialize(serializer),
         }
     }
 }
 
 /// Replaces every secret by `cover`.
-pub(crate) fn cover(tree: &mut Node, cover: &str) {
+pub(crate) fn cover(tree: &mut YamlNode, cover: &str) {
     walk(tree, &mut Vec::new(), cover);
 }
 
-fn walk(node: &mut Node, path: &mut Vec<String>, cover: &str) {
+fn walk(node: &mut YamlNode, path: &mut Vec<String>, cover: &str) {
     match &mut node.shape {
-        Shape::Map(list) => {
+        YamlValue::Map(list) => {
             for entry in list {
                 path.push(entry.key.clone());
                 walk(&mut entry.node, path, cover);
                 path.pop();
             }
         }
-        Shape::List(list) => list.iter_mut().for_each(|item| walk(item, path, cover)),
-        Shape::Text { text, plain } if is_secret(path) => (*text, *plain) = (cover.to_owned(), false),
-        Shape::Text { text, .. } => {
+        YamlValue::List(list) => list.iter_mut().for_each(|item| walk(item, path, cover)),
+        YamlValue::Text { text, plain } if is_secret(path) => (*text, *plain) = (cover.to_owned(), false),
+        YamlValue::Text { text, .. } => {
             if let Some(covered) = without_login(text, cover) {
                 *text = covered;
             }
         }
-        Shape::Null => {}
+        YamlValue::Null => {}
     }
 }
 
@@ -73,10 +73,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::yaml::{Source, parse};
+    use crate::yaml::{YamlSource, parse};
 
-    fn read(text: &str) -> Node {
-        parse(text, &Source::Variable(Arc::from("TEST"))).unwrap().0
+    fn read(text: &str) -> YamlNode {
+        parse(text, &YamlSource::Variable(Arc::from("TEST"))).unwrap().0
     }
 
     #[test]

@@ -11,32 +11,32 @@ use serde_json::Value;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Location, Spanned};
 
-use crate::problem::{Place, Problem, Problems};
-use crate::tree::{Entry, Node, Shape};
+use crate::problem::{Problem, Problems, ValueOrigin};
+use crate::tree::{YamlEntry, YamlNode, YamlValue};
 
 /// The source of a document.
 #[derive(Debug, Clone)]
-pub(crate) enum Source {
+pub(crate) enum YamlSource {
     File(Arc<PathBuf>),
     Variable(Arc<str>),
 }
 
-impl Source {
-    fn place(&self, location: Location) -> Place {
+impl YamlSource {
+    fn place(&self, location: Location) -> ValueOrigin {
         self.at(location.line(), location.column())
     }
 
-    fn at(&self, line: u64, column: u64) -> Place {
+    fn at(&self, line: u64, column: u64) -> ValueOrigin {
         match self {
-            Self::File(file) => Place::File { file: file.clone(), line, column },
-            Self::Variable(name) => Place::InVariable { name: name.clone(), line, column },
+            Self::File(file) => ValueOrigin::File { file: file.clone(), line, column },
+            Self::Variable(name) => ValueOrigin::InVariable { name: name.clone(), line, column },
         }
     }
 
-    fn whole(&self) -> Place {
+    fn whole(&self) -> ValueOrigin {
         match self {
-            Self::File(file) => Place::Whole(file.clone()),
-            Self::Variable(name) => Place::Variable(name.clone()),
+            Self::File(file) => ValueOrigin::Whole(file.clone()),
+            Self::Variable(name) => ValueOrigin::Variable(name.clone()),
         }
     }
 }
@@ -45,14 +45,14 @@ impl Source {
 ///
 /// # Errors
 /// Why the text cannot be read.
-pub(crate) fn parse(text: &str, source: &Source) -> Result<(Node, Vec<Problem>), Problem> {
+pub(crate) fn parse(text: &str, source: &YamlSource) -> Result<(YamlNode, Vec<Problem>), Problem> {
     let options = serde_saphyr::options! {
         strict_booleans: true,
         with_snippet: false,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         duplicate_keys: DuplicateKeyPolicy::LastWins,
     };
-    let found: Spanned<Raw> = serde_saphyr::from_str_with_options(text, options)
+    let found: Spanned<RawYaml> = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| unreadable(text, source, &error))?;
     let mut tree = plant(found, text, source);
     let mut twice = Vec::new();
@@ -65,25 +65,25 @@ pub(crate) fn parse(text: &str, source: &Source) -> Result<(Node, Vec<Problem>),
 /// # Errors
 /// Why the text cannot be read, or which key is written twice.
 pub fn yaml_value(text: &str) -> Result<Value, Problems> {
-    let (tree, twice) = parse(text, &Source::File(Arc::new(PathBuf::from("text"))))?;
+    let (tree, twice) = parse(text, &YamlSource::File(Arc::new(PathBuf::from("text"))))?;
     if twice.is_empty() { Ok(json(&tree)) } else { Err(Problems(twice)) }
 }
 
-/// Unlike `Node::to_json`, it converts Postgres parameters too.
-fn json(node: &Node) -> Value {
+/// Unlike `YamlNode::to_json`, it converts Postgres parameters too.
+fn json(node: &YamlNode) -> Value {
     match &node.shape {
-        Shape::List(list) => Value::Array(list.iter().map(json).collect()),
-        Shape::Map(entries) => {
+        YamlValue::List(list) => Value::Array(list.iter().map(json).collect()),
+        YamlValue::Map(entries) => {
             Value::Object(entries.iter().map(|e| (e.key.clone(), json(&e.node))).collect())
         }
-        Shape::Null | Shape::Text { .. } => node.to_json(),
+        YamlValue::Null | YamlValue::Text { .. } => node.to_json(),
     }
 }
 
 /// Keeps only the last of repeated keys in a section.
-fn keep_the_last(tree: &mut Node, twice: &mut Vec<Problem>) {
+fn keep_the_last(tree: &mut YamlNode, twice: &mut Vec<Problem>) {
     match &mut tree.shape {
-        Shape::Map(entries) => {
+        YamlValue::Map(entries) => {
             for at in (0..entries.len()).rev() {
                 let (before, after) = entries.split_at(at);
                 let Some((entry, _)) = after.split_first() else { continue };
@@ -99,12 +99,12 @@ fn keep_the_last(tree: &mut Node, twice: &mut Vec<Problem>) {
             entries.reverse();
             entries.iter_mut().for_each(|entry| keep_the_last(&mut entry.node, twice));
         }
-        Shape::List(list) => list.iter_mut().for_each(|item| keep_the_last(item, twice)),
+        YamlValue::List(list) => list.iter_mut().for_each(|item| keep_the_last(item, twice)),
         _ => {}
     }
 }
 
-fn unreadable(text: &str, source: &Source, error: &serde_saphyr::Error) -> Problem {
+fn unreadable(text: &str, source: &YamlSource, error: &serde_saphyr::Error) -> Problem {
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
     let mut place = error.location().map_or_else(|| source.whole(), |l| source.place(l));
@@ -140,30 +140,30 @@ fn plainly(message: &str) -> &str {
 }
 
 /// A value from the YAML library. Scalars are then read from the source text.
-enum Raw {
+enum RawYaml {
     Null,
     Text(String),
     Number,
-    List(Vec<Spanned<Raw>>),
-    Map(Vec<(Spanned<String>, Spanned<Raw>)>),
+    List(Vec<Spanned<RawYaml>>),
+    Map(Vec<(Spanned<String>, Spanned<RawYaml>)>),
 }
 
-fn plant(found: Spanned<Raw>, source_text: &str, source: &Source) -> Node {
+fn plant(found: Spanned<RawYaml>, source_text: &str, source: &YamlSource) -> YamlNode {
     let place = source.place(found.defined);
     let written = slice(source_text, found.defined);
     let shape = match found.value {
-        Raw::Null => Shape::Null,
-        Raw::Number => Shape::Text { text: written.unwrap_or_default().to_owned(), plain: true },
-        Raw::Text(text) => {
+        RawYaml::Null => YamlValue::Null,
+        RawYaml::Number => YamlValue::Text { text: written.unwrap_or_default().to_owned(), plain: true },
+        RawYaml::Text(text) => {
             let plain = written == Some(text.as_str()) && !written.is_some_and(looks_numeric);
-            Shape::Text { text, plain }
+            YamlValue::Text { text, plain }
         }
-        Raw::List(list) => {
-            Shape::List(list.into_iter().map(|item| plant(item, source_text, source)).collect())
+        RawYaml::List(list) => {
+            YamlValue::List(list.into_iter().map(|item| plant(item, source_text, source)).collect())
         }
-        Raw::Map(map) => Shape::Map(
+        RawYaml::Map(map) => YamlValue::Map(
             map.into_iter()
-                .map(|(key, value)| Entry {
+                .map(|(key, value)| YamlEntry {
                     place: source.place(key.defined),
                     key: key.value,
                     node: plant(value, source_text, source),
@@ -171,7 +171,7 @@ fn plant(found: Spanned<Raw>, source_text: &str, source: &Source) -> Node {
                 .collect(),
         ),
     };
-    Node { place, shape }
+    YamlNode { place, shape }
 }
 
 /// A number that the library returns as text had the tag `!!str`.
@@ -189,61 +189,61 @@ fn slice(text: &str, location: Location) -> Option<&str> {
 struct RawVisitor;
 
 impl<'de> Visitor<'de> for RawVisitor {
-    type Value = Raw;
+    type Value = RawYaml;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
-    fn visit_bool<E>(self, _: bool) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_bool<E>(self, _: bool) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_i64<E>(self, _: i64) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_i64<E>(self, _: i64) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_i128<E>(self, _: i128) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_i128<E>(self, _: i128) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_u64<E>(self, _: u64) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_u64<E>(self, _: u64) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_u128<E>(self, _: u128) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_u128<E>(self, _: u128) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_f64<E>(self, _: f64) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_f64<E>(self, _: f64) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_bytes<E>(self, _: &[u8]) -> Result<Raw, E> {
-        Ok(Raw::Number)
+    fn visit_bytes<E>(self, _: &[u8]) -> Result<RawYaml, E> {
+        Ok(RawYaml::Number)
     }
-    fn visit_str<E>(self, text: &str) -> Result<Raw, E> {
-        Ok(Raw::Text(text.to_owned()))
+    fn visit_str<E>(self, text: &str) -> Result<RawYaml, E> {
+        Ok(RawYaml::Text(text.to_owned()))
     }
-    fn visit_unit<E>(self) -> Result<Raw, E> {
-        Ok(Raw::Null)
+    fn visit_unit<E>(self) -> Result<RawYaml, E> {
+        Ok(RawYaml::Null)
     }
-    fn visit_none<E>(self) -> Result<Raw, E> {
-        Ok(Raw::Null)
+    fn visit_none<E>(self) -> Result<RawYaml, E> {
+        Ok(RawYaml::Null)
     }
-    fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<Raw, D::Error> {
-        Raw::deserialize(inner)
+    fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<RawYaml, D::Error> {
+        RawYaml::deserialize(inner)
     }
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Raw, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<RawYaml, A::Error> {
         let mut list = Vec::new();
         while let Some(item) = items.next_element()? {
             list.push(item);
         }
-        Ok(Raw::List(list))
+        Ok(RawYaml::List(list))
     }
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Raw, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<RawYaml, A::Error> {
         let mut map = Vec::new();
         while let Some(key) = entries.next_key()? {
             map.push((key, entries.next_value()?));
         }
-        Ok(Raw::Map(map))
+        Ok(RawYaml::Map(map))
     }
 }
 
-impl<'de> Deserialize<'de> for Raw {
+impl<'de> Deserialize<'de> for RawYaml {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(RawVisitor)
     }

@@ -32,7 +32,7 @@ fn said(text: &str, directory: &Path) -> String {
 }
 
 #[test]
-fn what_is_open_is_named() {
+fn unprotected_interfaces_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let said = |text: &str| said(text, directory.path());
     assert_eq!(said(CLOSED), "");

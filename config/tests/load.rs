@@ -5,7 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use config::{
-    ClusterConfig, Effective, Endpoints, Level, Loaded, Method, ServerTokens, StoreConfig, load, load_ctl,
+    BootstrapMethod, ClusterConfig, Endpoints, LoadedConfig, LogLevel, MergedSettings, ServerTokens,
+    StoreConfig, load, load_ctl,
 };
 use serde_json::json;
 
@@ -17,11 +18,11 @@ fn environment(variables: &[(&str, &str)]) -> impl Iterator<Item = (String, Stri
     variables.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect::<Vec<_>>().into_iter()
 }
 
-fn loaded(name: &str, variables: &[(&str, &str)]) -> Loaded {
+fn loaded(name: &str, variables: &[(&str, &str)]) -> LoadedConfig {
     load(Some(&fixture(name)), environment(variables)).unwrap()
 }
 
-fn about(loaded: &Loaded) -> Vec<&str> {
+fn about(loaded: &LoadedConfig) -> Vec<&str> {
     loaded.warnings.iter().map(|problem| problem.path.as_str()).collect()
 }
 
@@ -35,14 +36,14 @@ fn urls(store: &Option<StoreConfig>) -> (Vec<String>, bool) {
 
 // P114
 #[test]
-fn an_unmodified_patroni_file_loads_without_a_word() {
+fn an_unmodified_patroni_file_loads_without_a_warning() {
     let loaded = loaded("simple.yml", &[]);
     assert_eq!(about(&loaded), ["bootstrap.dcs.ttl"], "only what a ttl of 5 s cannot ride out");
     let node = &loaded.node;
     assert_eq!(node.name.as_str(), "n1");
     assert_eq!(node.namespace, "/service/");
     assert_eq!(node.restapi.api_url(), "http://127.0.3.1:8008/patroni");
-    assert_eq!(node.bootstrap.method, Method::Initdb);
+    assert_eq!(node.bootstrap.method, BootstrapMethod::Initdb);
     assert_eq!(node.bootstrap.initdb.as_slice(), ["--encoding=UTF8", "--data-checksums"]);
     assert_eq!(
         urls(&node.store),
@@ -61,7 +62,7 @@ fn the_full_seed_loads_and_says_what_it_leaves_out() {
     assert!(node.tags.published.is_empty(), "tags that are off are not published");
     let (cluster, problems) = ClusterConfig::from_document(node.bootstrap.dcs.as_ref().unwrap());
     assert_eq!(problems, []);
-    let effective = Effective::of(node, &cluster, 14);
+    let effective = MergedSettings::of(node, &cluster, 14);
     assert_eq!(effective.parameters["random_page_cost"], "1.1");
     assert_eq!(effective.parameters["work_mem"], "4130kB");
     assert_eq!(effective.basebackup.as_slice(), ["--max-rate=100M", "--checkpoint=fast"]);
@@ -78,7 +79,7 @@ fn a_standby_cluster_names_its_own_methods() {
     let methods = |standby: serde_json::Value| {
         let (cluster, problems) = ClusterConfig::from_document(&json!({"standby_cluster": standby}));
         assert_eq!(problems, []);
-        let effective = Effective::of(&node, &cluster, 15);
+        let effective = MergedSettings::of(&node, &cluster, 15);
         let names = |methods: &[config::ReplicaMethod]| {
             methods.iter().map(|method| method.name().to_owned()).collect::<Vec<_>>().join(" ")
         };
@@ -143,7 +144,7 @@ fn the_environment_lies_over_the_file() {
     assert_eq!(node.restapi.authentication.as_ref().unwrap().username, "admin");
     assert_eq!(node.restapi.http_extra_headers["X-B"], "two");
     assert_eq!(node.restapi.allowlist, ["10.0.0.0/8", "127.0.0.1"]);
-    assert_eq!(node.log.level, config::Level::Debug);
+    assert_eq!(node.log.level, config::LogLevel::Debug);
     assert_eq!(node.matriarch.quarantine_dir, Path::new("/srv/quarantine"));
     assert_eq!(node.matriarch.recorder.dir, Path::new("/srv/other.decisions"));
     assert_eq!(node.matriarch.recorder.size, 1 << 20);
@@ -200,7 +201,7 @@ fn a_bootstrap_section_without_dynamic_settings_is_one() {
 /// Kubernetes sets this variable in every pod if a service is called patroni-etcd. It is not the
 /// port of the store.
 #[test]
-fn a_port_that_kubernetes_speaks_of_is_not_the_stores() {
+fn kubernetes_port_variables_do_not_configure_the_store() {
     let loaded = loaded("simple.yml", &[("PATRONI_ETCD_PORT", "tcp://10.96.0.7:2379")]);
     assert_eq!(urls(&loaded.node.store).0.len(), 2);
 }
@@ -225,7 +226,7 @@ fn understood_variables_are_listed_so_that_children_do_not_see_them() {
         ["MATRIARCH_REWIND", "PATRONI_CONSUL_TOKEN", "PATRONI_NAME", "PATRONI_SUPERUSER_PASSWORD"]
     );
     assert_eq!(found.node.name.as_str(), "n1", "an empty variable says nothing");
-    assert_eq!(found.node.matriarch.rewind, config::Rewind::Never);
+    assert_eq!(found.node.matriarch.rewind, config::RewindPolicy::Never);
 }
 
 // P115
@@ -240,7 +241,7 @@ fn a_directory_is_merged_in_the_order_of_its_names() {
     let found = load(Some(directory.path()), std::iter::empty()).unwrap();
     assert_eq!(found.node.name.as_str(), "last");
     assert_eq!(found.node.postgresql.bin_dir, None, "null removes");
-    let effective = Effective::of(&found.node, &ClusterConfig::default(), 15);
+    let effective = MergedSettings::of(&found.node, &ClusterConfig::default(), 15);
     assert_eq!(effective.parameters["work_mem"], "1MB");
     assert_eq!(effective.parameters["a.b"], "x");
     assert_eq!(effective.socket_dir().as_deref(), Some(Path::new("/tmp")), "merged deeply");
@@ -365,7 +366,7 @@ fn what_patroni_lets_pass_stops_no_node() {
     std::fs::write(&file, text).unwrap();
     let node = load(Some(&file), environment(&variables)).unwrap().node;
     assert_eq!(node.restapi.server_tokens, ServerTokens::Minimal);
-    assert_eq!(node.log.level, Level::Warning);
+    assert_eq!(node.log.level, LogLevel::Warning);
     assert_eq!(node.postgresql.connect_address.to_string(), format!("db1:{}", node.postgresql.listen.port));
     assert_eq!((node.tags.replicatefrom, node.tags.published.len()), (None, 1), "it follows the leader");
     assert_eq!(node.postgresql.superuser.username, "keeper", "as with libpq");

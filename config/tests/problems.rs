@@ -138,7 +138,7 @@ fn a_word_that_libpq_does_not_know_is_refused() {
 }
 
 #[test]
-fn somebody_elses_slots_that_are_misspelt_are_named() {
+fn misspelt_ignore_slots_are_reported() {
     let wrong = format!(
         "{GOOD}bootstrap:\n  dcs:\n    ignore_slots: [{{nme: x}}, {{}}, {{name: a, type: fysical}}]\n"
     );

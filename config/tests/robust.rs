@@ -1,6 +1,6 @@
 //! Tests that loading never panics and never hangs, with random input.
 
-use config::{ClusterConfig, Effective, load};
+use config::{ClusterConfig, MergedSettings, load};
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -96,7 +96,7 @@ proptest! {
         let loaded = load(None, [("PATRONI_CONFIGURATION".to_owned(), text)].into_iter());
         prop_assert!(loaded.is_ok());
         if let Ok(loaded) = loaded {
-            let effective = Effective::of(&loaded.node, &after, 15);
+            let effective = MergedSettings::of(&loaded.node, &after, 15);
             prop_assert_eq!(effective.parameters.get("hot_standby").map(String::as_str), Some("on"));
             prop_assert_eq!(effective.parameters.get("port").map(String::as_str), Some("5432"));
         }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use config::{
-    Arguments, ClusterConfig, ClusterKind, Effective, NodeConfig, PermanentSlot, SlotMatcher,
-    SynchronousMode, Tool, load, withheld,
+    ClusterConfig, ClusterKind, MergedSettings, NodeConfig, PermanentSlot, PostgresTool, SlotMatcher,
+    SynchronousMode, ToolArguments, load, withheld,
 };
 use serde_json::{Value, json};
 
@@ -27,8 +27,8 @@ fn cluster(document: &Value) -> ClusterConfig {
     ClusterConfig::from_document(document).0
 }
 
-fn effective(postgresql: &str, document: &Value) -> Effective {
-    Effective::of(&node(postgresql), &cluster(document), 15)
+fn effective(postgresql: &str, document: &Value) -> MergedSettings {
+    MergedSettings::of(&node(postgresql), &cluster(document), 15)
 }
 
 fn timing(ttl: u64, loop_wait: u64, retry_timeout: u64) -> (u64, u64, u64) {
@@ -114,7 +114,7 @@ fn a_wrong_value_leaves_the_last_good_one_in_force_wherever_it_stands() {
     assert_eq!(found.synchronous_mode, SynchronousMode::Quorum);
     assert!(!found.use_slots);
     assert_eq!(found.document, bad, "the document itself is kept as it is");
-    let effective = Effective::of(&node(""), &found, 15);
+    let effective = MergedSettings::of(&node(""), &found, 15);
     assert_eq!(effective.pg_hba, Some(vec!["local all all peer".to_owned()]));
     assert_eq!(effective.parameters["work_mem"], "1MB");
     let (kept, problems) = ClusterConfig::from_document_after(&json!("no object"), &good);
@@ -218,7 +218,7 @@ fn a_file_that_the_operator_names_is_not_ours_to_write() {
 
 // P141
 #[test]
-fn recovery_parameters_are_kept_apart_and_never_say_whom_to_follow() {
+fn recovery_parameters_are_kept_apart_and_never_choose_the_upstream() {
     let found = effective(
         "  recovery_conf: {restore_command: cp a b, primary_conninfo: host=x}\n  parameters: {archive_cleanup_command: clean, recovery_target_lsn: 0/1}\n",
         &json!({}),
@@ -234,7 +234,7 @@ fn recovery_parameters_are_kept_apart_and_never_say_whom_to_follow() {
 fn wal_kept_is_counted_in_segments_before_13_and_as_a_size_since() {
     let of = |parameters: Value, major: u32| {
         let cluster = cluster(&json!({"postgresql": {"parameters": parameters}}));
-        Effective::of(&node(""), &cluster, major).parameters
+        MergedSettings::of(&node(""), &cluster, major).parameters
     };
     let given = of(json!({"wal_keep_segments": 20}), 15);
     assert_eq!(given["wal_keep_size"], "320MB");
@@ -262,7 +262,7 @@ fn parameters_keep_the_text_that_was_written() {
     let local = effective(text, &json!({})).parameters;
     let node =
         node_with("", &format!("bootstrap:\n  dcs:\n    postgresql:\n    {}", text.replace('\n', "\n    ")));
-    let shared = Effective::of(&node, &cluster(node.bootstrap.dcs.as_ref().unwrap()), 15).parameters;
+    let shared = MergedSettings::of(&node, &cluster(node.bootstrap.dcs.as_ref().unwrap()), 15).parameters;
     for found in [local, shared] {
         assert_eq!(found["a.mode"], "0755");
         assert_eq!(found["a.version"], "1.10");
@@ -292,7 +292,8 @@ fn options_of_pg_basebackup_that_matriarch_decides_are_left_out() {
         found.basebackup.as_slice(),
         ["--max-rate=100M", "--checkpoint=fast", "--verbose", "--compress=server-gzip"]
     );
-    let older = Effective::of(&node("  basebackup: {compress: server-gzip}\n"), &cluster(&json!({})), 14);
+    let older =
+        MergedSettings::of(&node("  basebackup: {compress: server-gzip}\n"), &cluster(&json!({})), 14);
     assert!(older.basebackup.as_slice().is_empty());
 }
 
@@ -307,7 +308,7 @@ fn outside_the_parameters_a_nodes_key_replaces_the_clusters() {
 }
 
 #[test]
-fn a_promise_that_cannot_be_kept_withholds_leadership() {
+fn an_unusable_safety_setting_prevents_leadership() {
     let none = [""; 0];
     let off = json!({
         "synchronous_mode": "quorum", "synchronous_mode_strict": true, "failsafe_mode": "on", "standby_cluster": {"host": "x"},
@@ -366,7 +367,7 @@ fn permanent_slots_are_read_as_patroni_reads_them() {
 
 /// P265: a slot is ignored if all keys of a matcher match. An invalid matcher protects every slot.
 #[test]
-fn slots_of_others_are_known_by_what_is_said_of_them() {
+fn ignore_slots_matches_by_the_given_fields() {
     let document = json!({"ignore_slots": [{"name": "a", "type": "physical"}, {"plugin": "wal2json", "database": "app"}]});
     let (found, problems) = ClusterConfig::from_document(&document);
     assert_eq!(problems, []);
@@ -426,31 +427,31 @@ fn a_standby_cluster_has_a_source() {
 fn our_own_settings_may_stand_in_either_document() {
     let document = json!({"matriarch": {"rewind": "never", "single": true}});
     let found = effective("", &document).matriarch;
-    assert_eq!((found.rewind, found.single), (config::Rewind::Never, true));
+    assert_eq!((found.rewind, found.single), (config::RewindPolicy::Never, true));
     let local = node_with("", "matriarch: {rewind: capsule}");
-    let found = Effective::of(&local, &cluster(&document), 15).matriarch;
-    assert_eq!((found.rewind, found.single), (config::Rewind::WalBackup, true));
+    let found = MergedSettings::of(&local, &cluster(&document), 15).matriarch;
+    assert_eq!((found.rewind, found.single), (config::RewindPolicy::WalBackup, true));
     let local = node_with("", "matriarch: {rewind: snapshot, snapshot_command: /usr/local/bin/snap -v}");
-    let found = Effective::of(&local, &cluster(&document), 15).matriarch;
+    let found = MergedSettings::of(&local, &cluster(&document), 15).matriarch;
     let command = found.snapshot_command.as_deref();
-    assert_eq!((found.rewind, command), (config::Rewind::Snapshot, Some("/usr/local/bin/snap -v")));
+    assert_eq!((found.rewind, command), (config::RewindPolicy::Snapshot, Some("/usr/local/bin/snap -v")));
 }
 
 // P188, P189
 #[test]
 fn options_become_arguments_and_forbidden_ones_are_named() {
     let options = json!(["data-checksums", {"encoding": "UTF8"}, {"locale": "'C'"}]);
-    let (arguments, problems) = Arguments::of(Tool::Initdb, &options);
+    let (arguments, problems) = ToolArguments::of(PostgresTool::Initdb, &options);
     assert_eq!(arguments.as_slice(), ["--data-checksums", "--encoding=UTF8", "--locale=C"]);
     assert!(problems.is_empty() && arguments.give("locale") && !arguments.give("loc"));
     for (tool, bad) in [
-        (Tool::Initdb, json!({"pgdata": "/x"})),
-        (Tool::Initdb, json!(["nosync"])),
-        (Tool::Initdb, json!(["pwfile=/x"])),
-        (Tool::Basebackup, json!([{"dbname": "x"}])),
-        (Tool::Rewind, json!(["no-ensure-shutdown"])),
+        (PostgresTool::Initdb, json!({"pgdata": "/x"})),
+        (PostgresTool::Initdb, json!(["nosync"])),
+        (PostgresTool::Initdb, json!(["pwfile=/x"])),
+        (PostgresTool::Basebackup, json!([{"dbname": "x"}])),
+        (PostgresTool::Rewind, json!(["no-ensure-shutdown"])),
     ] {
-        let (arguments, problems) = Arguments::of(tool, &bad);
+        let (arguments, problems) = ToolArguments::of(tool, &bad);
         assert_eq!((arguments.as_slice().len(), problems.len()), (0, 1), "{bad}");
         assert!(problems[0].to_string().contains("which matriarch decides itself"), "{}", problems[0]);
     }

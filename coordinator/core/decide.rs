@@ -8,9 +8,9 @@ use crate::leader::{data_dir_missing, promote, stale_key};
 use crate::memory::Memory;
 use crate::observation::{LeaderKeyState, Observation};
 use crate::operator::{paused, requests, running_job};
-use crate::postgres::{Data, Process};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
-use crate::request::Wish;
+use crate::request::RequestedAction;
 use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
@@ -31,8 +31,9 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let observation = with_restored.as_ref().unwrap_or(observation);
     let before = observation.takeover.is_some().then(|| memory.clone());
     // A promise to a leader in failsafe mode overrides every decision. The next leader needs votes.
-    let decision = failsafe::honour(observation, judge(observation, memory));
-    let mut decision = takeover::restrain(observation, before, failsafe::elect(observation, decision));
+    let decision = failsafe::keep_promise(observation, judge(observation, memory));
+    let mut decision =
+        takeover::protect_running_server(observation, before, failsafe::elect(observation, decision));
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
     match requests::due(observation) {
@@ -42,11 +43,11 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
 }
 
 /// Returns a decision if its special case applies.
-type Rule = fn(&Observation, &Memory) -> Option<Decision>;
+type SpecialCase = fn(&Observation, &Memory) -> Option<Decision>;
 
 /// The special cases. They are checked in this order, and the first that applies decides. If none
 /// does, the leader key decides.
-const SPECIAL_CASES: [Rule; 8] = [
+const SPECIAL_CASES: [SpecialCase; 8] = [
     // A running server that was not started by this cluster serves until it can be taken over.
     takeover::decide,
     // A job runs: a start, a promotion, a copy.
@@ -88,7 +89,7 @@ fn judge(observation: &Observation, memory: Memory) -> Decision {
 }
 
 fn remaining_processes(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    if observation.postgres.process != Process::Remnants || observation.settings.pause {
+    if observation.postgres.process != ProcessState::Remnants || observation.settings.pause {
         return None;
     }
     if let Some(failure) = memory.waits(observation.now, |task| matches!(task, Task::KillRemnants)) {
@@ -101,14 +102,15 @@ fn remaining_processes(observation: &Observation, memory: &Memory) -> Option<Dec
 /// Requests wait while a server takes writes without the lease, because it must stop first.
 fn operator_request(observation: &Observation, memory: &Memory) -> Option<Decision> {
     let without_lease = observation.may_write() && !observation.holds_lease() && !observation.settings.pause;
-    if without_lease && observation.requests.shutdown != Some(Wish::Stop) {
+    if without_lease && observation.requests.shutdown != Some(RequestedAction::Stop) {
         return None;
     }
     requests::decide(observation, memory)
 }
 
 fn data_dir_unknown(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    let unknown = observation.data == Data::Unseen && observation.postgres.process == Process::Gone;
+    let unknown =
+        observation.data == DataDirState::Unseen && observation.postgres.process == ProcessState::Gone;
     unknown.then(|| Decision::wait(observation, memory.clone(), Reason::LookFirst))
 }
 

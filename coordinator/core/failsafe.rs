@@ -14,7 +14,9 @@ use dcs::{ClusterView, Epoch, Moment};
 use crate::decision::Decision;
 use crate::election::checks;
 use crate::memory::Memory;
-use crate::observation::{FailsafeAnswer, FailsafeReply, MemberPromise, Observation, OwnPromise, Voters};
+use crate::observation::{
+    FailsafeAnswer, FailsafeReply, FailsafeVoters, MemberPromise, Observation, OwnPromise,
+};
 use crate::obstacle::Obstacle;
 use crate::reason::Reason;
 use crate::step::Step;
@@ -101,14 +103,14 @@ pub fn lead(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
 
 /// Returns the records that the store may hold: the last one that was read, and those that this
 /// leader tried to write since. `None` if there is none.
-fn records(seen: &Observation, view: &ClusterView) -> Option<Vec<Voters>> {
-    let last = Voters::of(view)?;
+fn records(seen: &Observation, view: &ClusterView) -> Option<Vec<FailsafeVoters>> {
+    let last = FailsafeVoters::of(view)?;
     Some(core::iter::once(last).chain(seen.failsafe.unconfirmed.iter().cloned()).collect())
 }
 
 /// Returns the time of the oldest question and the shortest promised time, if the members promised
 /// enough by each record. Among more promises than needed, the newest count.
-fn enough(seen: &Observation, records: &[Voters], epoch: Epoch) -> Option<(Moment, Duration)> {
+fn enough(seen: &Observation, records: &[FailsafeVoters], epoch: Epoch) -> Option<(Moment, Duration)> {
     let mut counted = Vec::new();
     for record in records {
         let others = record.names.iter().filter(|name| **name != seen.me.name);
@@ -159,7 +161,7 @@ pub fn bound(seen: &Observation) -> Option<&OwnPromise> {
 
 /// Drops a decision that could create a second writer while this node's promise is valid. If the
 /// node has received the lease in the meantime, it releases it.
-pub fn honour(seen: &Observation, decision: Decision) -> Decision {
+pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
     let Some(promise) = bound(seen) else { return decision };
     let breaks = |step: &Step| match step {
         Step::Acquire(_) | Step::Adopt { .. } => true,
@@ -187,7 +189,8 @@ pub fn elect(seen: &Observation, decision: Decision) -> Decision {
 /// Returns the decision to ask for votes, if this node needs more of them to lead.
 pub fn without_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let view = seen.view();
-    let voters = Voters::of(&view).filter(|voters| voters.majority && !is_named(seen, memory, &view))?;
+    let voters =
+        FailsafeVoters::of(&view).filter(|voters| voters.majority && !is_named(seen, memory, &view))?;
     let epoch = view.epoch();
     let votes = &seen.failsafe.votes;
     let open: Vec<&NodeName> = voters.names.iter().filter(|name| !votes_for(seen, name, epoch)).collect();
@@ -233,7 +236,7 @@ fn is_named(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
 /// Returns true if all members of the `failsafe` record must agree, and it names other members but
 /// not this one. A leader without the store does not ask this member, so it must not lead.
 pub fn outside(view: &ClusterView, name: &NodeName) -> bool {
-    Voters::of(view).is_some_and(|voters| !voters.majority && !voters.names.contains(name))
+    FailsafeVoters::of(view).is_some_and(|voters| !voters.majority && !voters.names.contains(name))
 }
 
 /// Returns an obstacle if the `failsafe` record does not name this member.
@@ -244,7 +247,7 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Opti
 /// After `failsafe_mode` was turned off: how long a member outside the old record leaves a free
 /// lease alone. The old leader may continue, so an operator must name the next one. A record that
 /// Patroni left blocks for one `ttl` only.
-pub fn leaves_alone(
+pub fn outsider_wait(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,

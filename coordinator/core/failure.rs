@@ -7,7 +7,7 @@ use config::NodeName;
 use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
-use crate::observation::Outcome;
+use crate::observation::JobOutcome;
 use crate::task::Task;
 
 /// A failure, and when to try again.
@@ -33,7 +33,7 @@ impl Failure {
     /// Creates the failure of this task. Continues the count if the last failure was of the same
     /// kind.
     #[must_use]
-    pub fn new(ended: &Outcome, what: &str, before: Option<&Self>) -> Self {
+    pub fn new(ended: &JobOutcome, what: &str, before: Option<&Self>) -> Self {
         let row = before.filter(|before| same_kind(&before.task, &ended.task));
         let times = row.map_or(0, |before| before.times).saturating_add(1);
         let rewound = u32::from(matches!(ended.task, Task::Rewind { .. }));
@@ -115,7 +115,7 @@ mod tests {
         };
         let (mut last, mut pauses) = (None, alloc::vec![]);
         for task in [&rewind, &clone, &rewind, &clone, &rewind] {
-            let ended = Outcome { task: task.clone(), at: Moment::default(), failure: None, kept: None };
+            let ended = JobOutcome { task: task.clone(), at: Moment::default(), failure: None, kept: None };
             let next = Failure::new(&ended, "refused", last.as_ref());
             pauses.push(next.again.since(Moment::default()).as_secs());
             last = Some(next);
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(pauses, [2, 4, 8, 10, 10]);
         let last = last.expect("it failed");
         assert_eq!((last.times, last.rewinds, last.is_of_joining(&leader)), (5, 3, true));
-        let stop = Outcome { task: Task::KillRemnants, at: Moment::default(), failure: None, kept: None };
+        let stop = JobOutcome { task: Task::KillRemnants, at: Moment::default(), failure: None, kept: None };
         assert_eq!(Failure::new(&stop, "", Some(&last)).times, 1, "another kind is another row");
     }
 }

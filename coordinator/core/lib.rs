@@ -44,26 +44,28 @@ pub use election::candidates::obstacles;
 pub use election::silent_leader::is_cut_off;
 pub use failure::{Failure, joins};
 pub use memory::{
-    ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, Intent, KnownStore, LeaderMemory,
-    LeaseMemory, Leaving, Memory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory, SlotMemory,
+    ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
+    LeavingStandby, Memory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent,
     StoreMemory, SwitchoverCheckpoints, SyncMemory,
 };
 pub use observation::{
-    Asked, Bootstrap, Consent, DetachRequest, Disk, FailsafeAnswer, FailsafeReply, FailsafeState, HeldLease,
-    Job, Jobs, LeaderHistory, LeaderKeyState, LeaderSilence, MemberPromise, Myself, Observation, OldRecords,
-    Outcome, OwnPromise, Peer, Repair, Request, Requests, RestoredStore, Store, SyncWrites, Takeover,
-    Timelines, Voters, Wish,
+    AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
+    FailsafeState, FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, LeaderHistory, LeaderKeyState,
+    LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests, OperatorRequest, OwnPromise, Peer,
+    PeerReply, ReinitCheck, RequestedAction, RestoredStore, StoreState, SyncWrites, TakeoverState, ThisNode,
+    Timelines,
 };
 pub use obstacle::Obstacle;
 pub use postgres::{
-    Control, ControlState, Data, Postgres, Process, Running, Sender, Slot, Standby, Unfinished, Upstream,
+    ControlData, ControlState, DataDirState, Postgres, ProcessState, ReplicationSlot, RunningPostgres,
+    Standby, Unfinished, Upstream, WalSender,
 };
-pub use reason::{Progress, Reason};
+pub use reason::{MemberProgress, Reason};
 pub use recorded_decision::RecordedDecision;
-pub use replica::history::{Lineage, lineage};
+pub use replica::history::{HistoryComparison, lineage};
 pub use replica::upstream::address;
-pub use reply::Reply;
-pub use step::{SlotChange, Step, Why};
+pub use reply::RequestReply;
+pub use step::{SlotChange, SlotDropReason, Step};
 pub use tags::forbids_leading;
 pub use task::{RemovalReason, StopMode, Task};
 

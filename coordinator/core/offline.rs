@@ -5,9 +5,9 @@ use core::time::Duration;
 
 use crate::decision::Decision;
 use crate::failure::joins;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::postgres::{Data, Process};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::task::{StopMode, Task};
@@ -27,9 +27,9 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     // Do not start a cluster that is still being created, or a server whose history diverged from
     // the leader's.
     let strayed = memory.failed(joins).is_some() || memory.replica.diverged.is_some();
-    let usable = matches!(seen.data, Data::Present(_)) && !memory.bootstrap.running && !strayed;
+    let usable = matches!(seen.data, DataDirState::Present(_)) && !memory.bootstrap.running && !strayed;
     let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. }));
-    if seen.postgres.process == Process::Gone && usable && waits.is_none() {
+    if seen.postgres.process == ProcessState::Gone && usable && waits.is_none() {
         let steps = [Step::Begin(Task::StartStandby { upstream: None })];
         return Decision::act(seen, memory, Reason::StoreAwayReplica, steps);
     }
@@ -64,6 +64,6 @@ fn primary(seen: &Observation, mut memory: Memory) -> Decision {
     if seen.store.view.is_none() && seen.now < until {
         return Decision::wait(seen, memory, Reason::StoreNeverSeen).wake_by(until);
     }
-    memory.intent = Some(Intent::Demote);
+    memory.intent = Some(StopIntent::Demote);
     step_down::stop(seen, memory, Reason::StoreAwayStepDown, StopMode::Fast)
 }

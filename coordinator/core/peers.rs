@@ -7,7 +7,7 @@ use config::NodeName;
 use dcs::{ClusterView, Moment};
 
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::step::Step;
 
 /// How long an answer is valid. After that the member is asked again.
@@ -42,7 +42,7 @@ pub fn unlisted(
 
 /// Returns the members that were asked and did not answer.
 pub fn silent(seen: &Observation) -> BTreeSet<NodeName> {
-    let peers = seen.peers.iter().filter(|(_, peer)| peer.answer == Asked::Nothing);
+    let peers = seen.peers.iter().filter(|(_, peer)| peer.answer == PeerReply::Nothing);
     peers.map(|(name, _)| name.clone()).collect()
 }
 
@@ -52,16 +52,17 @@ pub fn answered(seen: &Observation, name: &NodeName, since: Moment) -> bool {
     seen.peers.get(name).is_some_and(|peer| {
         peer.asked >= since
             && match &peer.answer {
-                Asked::Waiting => false,
-                Asked::Nothing => peer.asked >= seen.now - SILENCE,
-                Asked::Answered(at, _) => *at >= seen.now - STALE,
+                PeerReply::Waiting => false,
+                PeerReply::Nothing => peer.asked >= seen.now - SILENCE,
+                PeerReply::Answered(at, _) => *at >= seen.now - STALE,
             }
     })
 }
 
 /// Returns a step that asks these members, without those that are already being asked.
 pub fn ask(seen: &Observation, mut names: BTreeSet<NodeName>) -> Option<Step> {
-    let waiting = |name: &NodeName| seen.peers.get(name).is_some_and(|peer| peer.answer == Asked::Waiting);
+    let waiting =
+        |name: &NodeName| seen.peers.get(name).is_some_and(|peer| peer.answer == PeerReply::Waiting);
     names.retain(|name| !waiting(name));
     (!names.is_empty()).then_some(Step::Ask(names))
 }
@@ -86,11 +87,11 @@ pub fn all_asked(seen: &Observation, within: Duration) -> bool {
 }
 
 /// True if a member was not asked recently or has not answered yet.
-pub fn anybody_unasked(seen: &Observation) -> bool {
+pub fn has_unasked_member(seen: &Observation) -> bool {
     !unanswered(seen, &seen.view(), stopped_at(seen)).is_empty()
 }
 
-pub fn nobody_to_ask(seen: &Observation) -> bool {
+pub fn no_member_to_ask(seen: &Observation) -> bool {
     seen.view().members.iter().all(|(name, member)| *name == seen.me.name || member.api_url.is_none())
 }
 
@@ -101,7 +102,7 @@ pub fn stopped_at(seen: &Observation) -> Moment {
 
 pub fn lately(seen: &Observation, name: &NodeName) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(Asked::Answered(at, _)) => *at >= (seen.now - STALE * 2).max(stopped_at(seen)),
+        Some(PeerReply::Answered(at, _)) => *at >= (seen.now - STALE * 2).max(stopped_at(seen)),
         _ => false,
     }
 }

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Postgres {
     /// Its processes.
-    pub process: Process,
+    pub process: ProcessState,
     /// The result of the status query, if the server answers.
-    pub running: Option<Running>,
+    pub running: Option<RunningPostgres>,
     /// The upstream in the standby's settings. It is read from the files, so it is known even if
     /// the server does not answer.
     pub upstream: Option<Upstream>,
@@ -39,7 +39,7 @@ pub struct Postgres {
 
 /// The processes of the instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Process {
+pub enum ProcessState {
     /// No process is left.
     #[default]
     Gone,
@@ -51,7 +51,7 @@ pub enum Process {
 
 /// The result of the status query.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningPostgres {
     /// When.
     pub at: Moment,
     /// Its system identifier.
@@ -67,12 +67,12 @@ pub struct Running {
     /// of a standby.
     pub position: Lsn,
     /// Its replication slots, without temporary ones.
-    pub slots: Vec<Slot>,
+    pub slots: Vec<ReplicationSlot>,
     /// Postgres 17 copies the primary's failover slots to this standby (`sync_replication_slots`).
     #[serde(default)]
     pub syncs_slots: bool,
     /// The standbys and other clients that stream from it.
-    pub senders: Vec<Sender>,
+    pub senders: Vec<WalSender>,
     /// `synchronous_standby_names`, as the server has read it.
     pub standby_names: String,
     /// It was started in a mode that rejects clients.
@@ -87,7 +87,7 @@ pub struct Running {
 
 /// A walsender process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sender {
+pub struct WalSender {
     /// Its process ID.
     pub pid: i32,
     /// The `application_name` of the receiver.
@@ -104,7 +104,7 @@ pub struct Sender {
     pub slot: Option<String>,
 }
 
-impl Sender {
+impl WalSender {
     /// Returns true if the receiver has this name. Like Postgres, it ignores case.
     #[must_use]
     pub fn is_for(&self, name: &str) -> bool {
@@ -141,7 +141,7 @@ pub struct Upstream {
 
 /// A replication slot of the local server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Slot {
+pub struct ReplicationSlot {
     /// Its name.
     pub name: String,
     /// True for a physical slot, false for a logical one.
@@ -176,7 +176,7 @@ pub struct Slot {
 
 /// The data directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Data {
+pub enum DataDirState {
     /// There is no directory, or nothing in it.
     Empty,
     /// It changed and was not read again yet, for example because the disk is slow.
@@ -189,7 +189,7 @@ pub enum Data {
     /// An interrupted bootstrap or rewind left it incomplete. It must not be started.
     Unfinished(Unfinished),
     /// A data directory, with what `pg_control` says.
-    Present(Control),
+    Present(ControlData),
 }
 
 /// The interrupted operation.
@@ -203,7 +203,7 @@ pub enum Unfinished {
 
 /// The content of `pg_control`. The field `end` comes from `pg_waldump`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Control {
+pub struct ControlData {
     /// System identifier.
     pub system_id: SystemId,
     /// Cluster state.
@@ -235,7 +235,7 @@ pub struct Control {
     pub recovery_rate: u64,
 }
 
-impl Control {
+impl ControlData {
     /// Returns true if these are the files of a running primary.
     #[must_use]
     pub fn runs_as_primary(&self) -> bool {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// A reply to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum RequestReply {
     /// The filters of a restart do not match.
     ConditionsNotMet,
     /// Another job is running.
@@ -28,7 +28,7 @@ pub enum Reply {
     StillStarting,
 }
 
-impl fmt::Display for Reply {
+impl fmt::Display for RequestReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::ConditionsNotMet => "the conditions of the restart are not met",

@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 
 /// An operator's request to this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Request {
+pub struct OperatorRequest {
     /// Its number, which the answer repeats.
     pub id: u64,
     /// When it arrived.
     pub asked: Moment,
     /// The requested action.
-    pub wish: Wish,
+    pub wish: RequestedAction,
 }
 
 /// The requested action.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum RequestedAction {
     /// Restart Postgres.
     Restart {
         /// Only in this role.
@@ -43,7 +43,7 @@ pub enum Wish {
         #[serde(default)]
         entry: Option<String>,
         /// Whether the local data directory may be replaced.
-        consent: Consent,
+        consent: ReinitCheck,
     },
     /// End the daemon and stop Postgres.
     Stop,
@@ -54,7 +54,7 @@ pub enum Wish {
 /// Whether the local data directory may be replaced. This is checked before the request is
 /// accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Consent {
+pub enum ReinitCheck {
     /// Not checked yet.
     #[default]
     Unasked,

@@ -5,10 +5,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use config::{ClusterConfig, NodeName, Tags};
-use dcs::{ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, Status, SystemId, Timeline, Versioned};
+use dcs::{
+    ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, StatusRecord, SystemId, Timeline, Versioned,
+};
 
-use crate::observation::{Bootstrap, Myself, Observation, Repair, Store, SyncWrites};
-use crate::postgres::{Data, Postgres, Process, Running, Slot, Standby};
+use crate::observation::{
+    AllowedRepairs, BootstrapPermission, Observation, StoreState, SyncWrites, ThisNode,
+};
+use crate::postgres::{DataDirState, Postgres, ProcessState, ReplicationSlot, RunningPostgres, Standby};
 
 /// The moment of the observation: two hours after the first one.
 pub const NOW: Moment = Moment(7200 * 1_000_000_000);
@@ -19,7 +23,7 @@ pub fn name(text: &str) -> NodeName {
 }
 
 /// Returns the records of a cluster of `n1`, which leads, and `n2`.
-pub fn view(status: Status) -> ClusterView {
+pub fn view(status: StatusRecord) -> ClusterView {
     let member = Member { state: "running".to_string(), ..Member::default() };
     ClusterView {
         revision: Revision(9),
@@ -33,9 +37,9 @@ pub fn view(status: Status) -> ClusterView {
 
 /// Returns what `n2` sees. It streams from `n1` and has replayed the WAL up to position 100.
 /// Postgres synchronizes its slots.
-pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Slot>) -> Observation {
+pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<ReplicationSlot>) -> Observation {
     let standby = Standby { received: Some(Lsn(100)), replayed: Lsn(100), streaming: true, paused: false };
-    let running = Running {
+    let running = RunningPostgres {
         at: NOW,
         system_id: SystemId(1),
         version: 170_000,
@@ -52,16 +56,16 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Slot>) -> 
     };
     Observation {
         now: NOW,
-        me: Myself {
+        me: ThisNode {
             name: name("n2"),
             tags: Tags::default(),
             withheld: Vec::new(),
-            bootstrap: Bootstrap::Never,
-            repair: Repair::default(),
+            bootstrap: BootstrapPermission::Never,
+            repair: AllowedRepairs::default(),
             restores: false,
         },
         settings: Arc::new(settings),
-        store: Store {
+        store: StoreState {
             view: Some(Arc::new(view)),
             reachable: true,
             silent: false,
@@ -74,7 +78,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Slot>) -> 
         failsafe: Default::default(),
         lease: None,
         postgres: Postgres {
-            process: Process::Postmaster,
+            process: ProcessState::Postmaster,
             running: Some(running),
             upstream: None,
             silent_since: None,
@@ -85,7 +89,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Slot>) -> 
             down: None,
             catch_up_to: None,
         },
-        data: Data::Unseen,
+        data: DataDirState::Unseen,
         disk: Default::default(),
         timelines: Default::default(),
         takeover: None,

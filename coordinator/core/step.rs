@@ -7,11 +7,11 @@ use core::fmt;
 use core::time::Duration;
 
 use config::NodeName;
-use dcs::{Claim, Epoch, Leader, Lsn, Moment, Revision, SyncState, SystemId, Versioned};
+use dcs::{Epoch, Leader, Lsn, Moment, Revision, SyncState, SystemId, TimelineClaim, Versioned};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::Upstream;
-use crate::reply::Reply;
+use crate::reply::RequestReply;
 use crate::task::Task;
 
 /// One quick action. Long work is a [`Task`].
@@ -27,7 +27,7 @@ pub enum Step {
     RestoreConfig,
     /// Take the leader lease if it is free. The same write reserves a timeline number, so that no
     /// other leader uses it.
-    Acquire(Claim),
+    Acquire(TimelineClaim),
     /// Delete the key of a leader whose host does not answer, before its lease ends. The same write
     /// keeps the old leader from changing the sync record.
     RemoveLeader {
@@ -37,7 +37,7 @@ pub enum Step {
         sync: Versioned<SyncState>,
     },
     /// Reserve another timeline number in the same epoch, because the first one is already used.
-    ClaimTimeline(Claim),
+    ClaimTimeline(TimelineClaim),
     /// Attach the leader key to this node's new lease. The key already names this node.
     Adopt {
         /// The mod revision that the key must still have.
@@ -110,7 +110,7 @@ pub enum Step {
     /// Check if the local data directory may be replaced, for the request with this number.
     SeekConsent(u64),
     /// Answer the request with this number.
-    Answer(u64, Reply),
+    Answer(u64, RequestReply),
     /// End the daemon.
     Exit {
         /// Exit status.
@@ -207,12 +207,12 @@ pub enum SlotChange {
         to: Lsn,
     },
     /// Drop the slot.
-    Drop(String, Why),
+    Drop(String, SlotDropReason),
 }
 
 /// Why a slot is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
+pub enum SlotDropReason {
     /// Neither a member nor the settings need it.
     Unknown,
     /// WAL that it needs was removed.
@@ -227,7 +227,7 @@ pub enum Why {
     Blocks,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for SlotDropReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unknown => "neither a member nor the cluster's settings know it",

@@ -5,9 +5,9 @@ use core::time::Duration;
 use dcs::Lsn;
 
 use crate::decision::Decision;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::postgres::Process;
+use crate::postgres::ProcessState;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -15,7 +15,7 @@ use crate::task::{StopMode, Task};
 
 /// Stops a server at once that takes writes without the lease.
 pub fn step_down(seen: &Observation, mut memory: Memory, because: Reason) -> Decision {
-    memory.intent = Some(Intent::Demote);
+    memory.intent = Some(StopIntent::Demote);
     stop(seen, memory, because, StopMode::Immediate)
 }
 
@@ -34,8 +34,8 @@ pub fn stop(seen: &Observation, memory: Memory, because: Reason, mode: StopMode)
 /// at once.
 pub fn give_up(seen: &Observation, mut memory: Memory, because: Reason) -> Decision {
     // Keep the intent until the lease is released, because a release can fail.
-    memory.intent = Some(Intent::GiveUp(because.clone()));
-    if seen.postgres.process == Process::Gone {
+    memory.intent = Some(StopIntent::GiveUp(because.clone()));
+    if seen.postgres.process == ProcessState::Gone {
         return release_unpromoted(seen, memory, because);
     }
     stop(seen, memory, because, StopMode::Immediate)

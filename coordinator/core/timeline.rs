@@ -5,11 +5,11 @@
 use alloc::vec::Vec;
 
 use config::SynchronousMode;
-use dcs::{Claim, ClusterView, Epoch, Timeline};
+use dcs::{ClusterView, Epoch, Timeline, TimelineClaim};
 
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
-use crate::postgres::{ControlState, Data, Process};
+use crate::observation::{Observation, PeerReply};
+use crate::postgres::{ControlState, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::task::Task;
@@ -24,7 +24,7 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
     let above = if unseen { skip_timelines(seen, above) } else { above };
     let next = Timeline(above.0.saturating_add(1));
     let claimed = unseen || (view.epoch == Some(epoch) && view.claim >= next);
-    let claim = Step::ClaimTimeline(Claim { after: view.claimed, timeline: next });
+    let claim = Step::ClaimTimeline(TimelineClaim { after: view.claimed, timeline: next });
     let promote = Step::Begin(Task::Promote { epoch, above });
     (!claimed).then_some(claim).into_iter().chain([promote]).collect()
 }
@@ -53,14 +53,14 @@ pub fn acquire(seen: &Observation, memory: &Memory) -> Step {
     let makes = !seen.is_primary() && seen.settings.standby_cluster.is_none();
     let timeline = if !makes { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
     let timeline = timeline.max(first(seen, memory));
-    Step::Acquire(Claim { after: seen.view().claimed, timeline })
+    Step::Acquire(TimelineClaim { after: seen.view().claimed, timeline })
 }
 
 /// Returns the first timeline of a cluster that this node has just created: that of its data, or
 /// the next one if a backup must still recover. A lower claim would look like old data.
 fn first(seen: &Observation, memory: &Memory) -> Timeline {
     match &seen.data {
-        Data::Present(control) if memory.bootstrap.running || control.recovery_signal => {
+        DataDirState::Present(control) if memory.bootstrap.running || control.recovery_signal => {
             let recovers = control.backup_label || control.state != ControlState::ShutDown;
             Timeline(control.reached().0.saturating_add(u32::from(recovers)))
         }
@@ -80,10 +80,10 @@ fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
 /// `epoch`.
 pub fn used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeline {
     let view = seen.view();
-    let own = Some(seen.timeline()).filter(|_| seen.postgres.process == Process::Postmaster);
+    let own = Some(seen.timeline()).filter(|_| seen.postgres.process == ProcessState::Postmaster);
     let records = view.members.values().filter_map(|member| member.timeline);
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
-        Asked::Answered(_, answer) => answer.timeline,
+        PeerReply::Answered(_, answer) => answer.timeline,
         _ => None,
     });
     let known = [told(&view, epoch), memory.election.highest_timeline];

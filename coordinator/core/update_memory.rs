@@ -9,11 +9,11 @@ use dcs::{ClusterView, Epoch, Initialize, Lsn, Moment};
 use crate::failure::Failure;
 use crate::leader::switchover;
 use crate::memory::{
-    ElectionMemory, Intent, KnownStore, Leaving, Memory, ReplacedSyncRecord, SlotMemory, StoreMemory,
-    SyncMemory,
+    ElectionMemory, KnownStore, LeavingStandby, Memory, ReplacedSyncRecord, SlotMemory, StopIntent,
+    StoreMemory, SyncMemory,
 };
-use crate::observation::{Asked, LeaderKeyState, Observation, Outcome};
-use crate::postgres::{Data, Process};
+use crate::observation::{JobOutcome, LeaderKeyState, Observation, PeerReply};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::tags::{is_true, slot_name};
 use crate::task::Task;
 use crate::timeline;
@@ -32,7 +32,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     store(&mut memory, seen);
     memory.leader.switchover_checkpoints =
         switchover::count_running(seen, memory.leader.switchover_checkpoints);
-    let unreadable = matches!(seen.data, Data::Unreadable(_));
+    let unreadable = matches!(seen.data, DataDirState::Unreadable(_));
     memory.leader.unreadable_since = memory.leader.unreadable_since.or(Some(seen.now)).filter(|_| unreadable);
     election(&mut memory, seen);
     lease(&mut memory, seen);
@@ -43,7 +43,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     }
     if let Some(ended) = &seen.jobs.ended {
         job_ended(&mut memory, ended, seen.lease.map(|held| held.epoch));
-    } else if seen.jobs.running.is_none() && seen.data == Data::Empty {
+    } else if seen.jobs.running.is_none() && seen.data == DataDirState::Empty {
         // Another node claimed `initialize`, or the unfinished data directory was removed.
         memory.bootstrap.running = false;
     }
@@ -86,7 +86,7 @@ fn last_primary(
 ) -> Option<(NodeName, Moment)> {
     let free = lease_free_since?;
     let answers = seen.peers.iter().filter_map(|(name, peer)| match &peer.answer {
-        Asked::Answered(at, answer) if *at >= free => Some((name, *at, answer.primary)),
+        PeerReply::Answered(at, answer) if *at >= free => Some((name, *at, answer.primary)),
         _ => None,
     });
     let before =
@@ -192,9 +192,10 @@ fn synchronous(sync: &mut SyncMemory, seen: &Observation) {
     let back = seen.jobs.ended.as_ref().is_some_and(|ended| {
         matches!(ended.task, Task::Restart { .. } | Task::CopySlots { .. } | Task::StartStandby { .. })
     });
-    let wanted = |leaving: &Leaving| seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVING;
+    let wanted =
+        |leaving: &LeavingStandby| seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVING;
     sync.leaving = sync.leaving.filter(|leaving| !back && wanted(leaving));
-    if seen.postgres.process != Process::Postmaster {
+    if seen.postgres.process != ProcessState::Postmaster {
         // The WAL of the next server process may end at another position.
         sync.closed_server = None;
     }
@@ -207,17 +208,17 @@ fn synchronous(sync: &mut SyncMemory, seen: &Observation) {
 }
 
 /// Cancels what this node began as leader, because it does not hold the lease.
-fn without_lease(intent: Option<Intent>) -> Option<Intent> {
+fn without_lease(intent: Option<StopIntent>) -> Option<StopIntent> {
     match intent {
         // A server that was stopped for a handover starts again as a standby, also in pause.
-        Some(Intent::HandOver { .. } | Intent::Resume(_)) => Some(Intent::Demote),
-        Some(Intent::GiveUp(_)) => None,
+        Some(StopIntent::HandOver { .. } | StopIntent::Resume(_)) => Some(StopIntent::Demote),
+        Some(StopIntent::GiveUp(_)) => None,
         other => other,
     }
 }
 
 /// Notes the result of a job.
-fn job_ended(memory: &mut Memory, ended: &Outcome, epoch: Option<Epoch>) {
+fn job_ended(memory: &mut Memory, ended: &JobOutcome, epoch: Option<Epoch>) {
     if let Some(what) = &ended.failure {
         match ended.task {
             Task::Initdb | Task::CloneRemote | Task::FirstStart { .. } => memory.bootstrap.running = false,
@@ -242,10 +243,10 @@ fn job_ended(memory: &mut Memory, ended: &Outcome, epoch: Option<Epoch>) {
         Task::Rewind { .. } | Task::Restore | Task::Clone { .. } | Task::Reclone { .. } => {
             if matches!(
                 (&ended.task, &memory.intent),
-                (Task::Reclone { .. }, Some(Intent::Reinitialize { .. }))
+                (Task::Reclone { .. }, Some(StopIntent::Reinitialize { .. }))
             ) {
                 // Keep an intent, so that the new copy is started even in pause.
-                memory.intent = Some(Intent::Demote);
+                memory.intent = Some(StopIntent::Demote);
             }
             memory.failure = None;
             (memory.replica.diverged, memory.replica.same_history) = (None, None);

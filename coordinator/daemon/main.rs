@@ -31,9 +31,9 @@ use clap::{Parser, Subcommand};
 /// Keeps a PostgreSQL cluster available: the daemon beside one Postgres server.
 #[derive(Parser)]
 #[command(name = "matriarch", disable_version_flag = true, args_conflicts_with_subcommands = true)]
-struct Cli {
+struct DaemonCli {
     #[command(subcommand)]
-    command: Option<Verb>,
+    command: Option<DaemonCommand>,
     /// The configuration: a YAML file, or a directory of them
     configfile: Option<PathBuf>,
     /// Print the version
@@ -60,11 +60,11 @@ struct Cli {
     #[arg(long, requires = "generate_config")]
     dsn: Option<String>,
     #[command(flatten)]
-    new_cluster: commands::new_cluster::Options,
+    new_cluster: commands::new_cluster::NewClusterArgs,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum DaemonCommand {
     /// Run the daemon
     Run {
         /// The configuration: a YAML file, or a directory of them
@@ -107,23 +107,27 @@ enum Verb {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = DaemonCli::parse();
     if cli.version {
         println!("{}", startup::version_text());
         return ExitCode::SUCCESS;
     }
     let ended = match cli.command {
         _ if startup::pid1::is_first() => startup::pid1::run(),
-        Some(Verb::Check { configfile }) => run(commands::check::run(installed(configfile).as_deref())),
-        Some(Verb::Doctor { configfile }) => run(commands::doctor::run(installed(configfile).as_deref())),
-        Some(Verb::Schema) => {
+        Some(DaemonCommand::Check { configfile }) => {
+            run(commands::check::run(installed(configfile).as_deref()))
+        }
+        Some(DaemonCommand::Doctor { configfile }) => {
+            run(commands::doctor::run(installed(configfile).as_deref()))
+        }
+        Some(DaemonCommand::Schema) => {
             println!("{:#}", config::schema());
             Ok(0)
         }
-        Some(Verb::Guard { arguments }) => Err(guard(&arguments)),
-        Some(Verb::Shell { arguments }) => Err(guard(&[vec!["shell".into()], arguments].concat())),
-        Some(Verb::Witness { configfile }) => run(commands::witness::run(configfile.as_deref())),
-        Some(Verb::Run { configfile }) => run(startup::run(configfile.as_deref())),
+        Some(DaemonCommand::Guard { arguments }) => Err(guard(&arguments)),
+        Some(DaemonCommand::Shell { arguments }) => Err(guard(&[vec!["shell".into()], arguments].concat())),
+        Some(DaemonCommand::Witness { configfile }) => run(commands::witness::run(configfile.as_deref())),
+        Some(DaemonCommand::Run { configfile }) => run(startup::run(configfile.as_deref())),
         None if cli.validate_config => {
             return exit(commands::check::validate(
                 cli.configfile.as_deref(),
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_manual_and_the_completions_are_up_to_date() {
-        let old = super::manual::outdated(&super::Cli::command()).unwrap();
+        let old = super::manual::outdated(&super::DaemonCli::command()).unwrap();
         assert_eq!(
             old,
             Vec::<String>::new(),

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::recording;
-use api::recording::{Entry, FORMAT, Header, NEW, OLD, Recollection};
+use api::recording::{DecisionSummary, FORMAT, NEW, OLD, RecentDecisions, RecordingHeader};
 use coordinator::{Decision, Memory, Observation, RecordedDecision, SlotChange, Step};
 use serde::Serialize;
 
@@ -32,26 +32,26 @@ const WAY_OUT: &str = "make room there, or name another directory in matriarch.r
 /// Records decisions.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    recollection: Recollection,
-    way: Option<Way>,
+    recollection: RecentDecisions,
+    way: Option<RecorderChannel>,
     last: Option<Decision>,
     quiet: u64,
 }
 
 /// Connection to the writing thread.
 #[derive(Debug)]
-struct Way {
+struct RecorderChannel {
     /// `None` only while it is being dropped.
-    queue: Option<SyncSender<(Entry, RecordedDecision)>>,
+    queue: Option<SyncSender<(DecisionSummary, RecordedDecision)>>,
     ended: Mutex<Receiver<()>>,
     lost: Arc<AtomicU64>,
 }
 
 /// One line of the file: the summary and the complete decision.
 #[derive(Serialize)]
-struct Line<'a> {
+struct RecordedLine<'a> {
     #[serde(flatten)]
-    entry: &'a Entry,
+    entry: &'a DecisionSummary,
     decision: &'a RecordedDecision,
 }
 
@@ -64,8 +64,8 @@ impl Recorder {
     pub fn start(
         dir: PathBuf,
         size: u64,
-        header: Header,
-        recollection: Recollection,
+        header: RecordingHeader,
+        recollection: RecentDecisions,
         retries: Retries,
     ) -> std::io::Result<Self> {
         if size == 0 {
@@ -74,14 +74,14 @@ impl Recorder {
         let (queue, decisions) = sync_channel(QUEUE);
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
-        let ring = Ring::new(dir, size, header);
-        let desk = Desk { ring, lost: Arc::clone(&lost), complained: false, retries };
+        let ring = RecorderFiles::new(dir, size, header);
+        let desk = RecorderThread { ring, lost: Arc::clone(&lost), complained: false, retries };
         let before = recollection.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             desk.run(&decisions, &before);
             drop(end);
         })?;
-        let way = Some(Way { queue: Some(queue), ended: Mutex::new(ended), lost });
+        let way = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
         Ok(Self { recollection, way, ..Self::default() })
     }
 
@@ -91,7 +91,7 @@ impl Recorder {
             self.quiet += 1;
             return;
         }
-        let entry = Entry {
+        let entry = DecisionSummary {
             at: api::wall_clock::iso(api::wall_clock::now()),
             quiet: std::mem::take(&mut self.quiet),
             lost: 0,
@@ -108,7 +108,7 @@ impl Recorder {
     }
 }
 
-impl Drop for Way {
+impl Drop for RecorderChannel {
     /// Waits for the remaining decisions, unless the disk hangs.
     fn drop(&mut self) {
         drop(self.queue.take());
@@ -135,15 +135,19 @@ fn is_news(last: Option<&Decision>, observation: &Observation, decision: &Decisi
 }
 
 /// The writing thread.
-struct Desk {
-    ring: Ring,
+struct RecorderThread {
+    ring: RecorderFiles,
     lost: Arc<AtomicU64>,
     complained: bool,
     retries: Retries,
 }
 
-impl Desk {
-    fn run(mut self, decisions: &Receiver<(Entry, RecordedDecision)>, recollection: &Recollection) {
+impl RecorderThread {
+    fn run(
+        mut self,
+        decisions: &Receiver<(DecisionSummary, RecordedDecision)>,
+        recollection: &RecentDecisions,
+    ) {
         // Errors in the old files are reported by the next write.
         let earlier = recording::read(self.ring.dir()).unwrap_or_default();
         recollection.precede(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
@@ -152,10 +156,10 @@ impl Desk {
         }
     }
 
-    fn keep(&mut self, mut entry: Entry, recorded: &RecordedDecision) {
+    fn keep(&mut self, mut entry: DecisionSummary, recorded: &RecordedDecision) {
         entry.lost = self.lost.swap(0, Ordering::Relaxed);
-        let line =
-            serde_json::to_vec(&Line { entry: &entry, decision: recorded }).map_err(std::io::Error::from);
+        let line = serde_json::to_vec(&RecordedLine { entry: &entry, decision: recorded })
+            .map_err(std::io::Error::from);
         match line.and_then(|line| self.ring.append(line)) {
             Ok(()) => {
                 self.retries.succeeded(RECORD);
@@ -182,24 +186,24 @@ const FIRST_LINE: u64 = 4096;
 
 /// The two files. They are opened at the first write.
 #[derive(Debug)]
-pub struct Ring {
+pub struct RecorderFiles {
     dir: PathBuf,
     size: u64,
-    header: Header,
-    open: Option<Open>,
+    header: RecordingHeader,
+    open: Option<RecorderFile>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct RecorderFile {
     file: File,
     len: u64,
     /// The last line is incomplete.
     torn: bool,
 }
 
-impl Ring {
+impl RecorderFiles {
     /// Uses files in `dir` with at most `size` bytes together. Nothing is opened yet.
-    pub fn new(dir: PathBuf, size: u64, header: Header) -> Self {
+    pub fn new(dir: PathBuf, size: u64, header: RecordingHeader) -> Self {
         Self { dir, size, header, open: None }
     }
 
@@ -248,21 +252,21 @@ impl Ring {
 
     /// Opens the newer file for appending. If its header is invalid or from another version, it
     /// becomes the older file.
-    fn open(&self) -> io::Result<Open> {
+    fn open(&self) -> io::Result<RecorderFile> {
         if !self.dir.is_dir() {
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         }
         let path = self.dir.join(NEW);
-        let mut open = Open::at(&path)?;
+        let mut open = RecorderFile::at(&path)?;
         match open.begins(&self.header)? {
-            Begins::AsToday => return Ok(open),
+            HeaderState::AsToday => return Ok(open),
             // If the header is incomplete, the file contains nothing else.
-            Begins::Unfinished if open.len > 0 => open.file.set_len(0)?,
-            Begins::Unfinished => {}
-            Begins::Otherwise => {
+            HeaderState::Unfinished if open.len > 0 => open.file.set_len(0)?,
+            HeaderState::Unfinished => {}
+            HeaderState::Otherwise => {
                 drop(open);
                 files::rename(&path, &self.dir.join(OLD))?;
-                open = Open::at(&path)?;
+                open = RecorderFile::at(&path)?;
             }
         }
         open.write(&self.first()?)?;
@@ -271,7 +275,7 @@ impl Ring {
 }
 
 /// The state of the header of a file.
-enum Begins {
+enum HeaderState {
     /// The header is the current one.
     AsToday,
     /// The file is empty, or its header is incomplete.
@@ -280,7 +284,7 @@ enum Begins {
     Otherwise,
 }
 
-impl Open {
+impl RecorderFile {
     fn at(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let mut file = options.read(true).append(true).create(true).mode(0o600).open(path)?;
@@ -295,18 +299,18 @@ impl Open {
         Ok(Self { file, len, torn })
     }
 
-    fn begins(&mut self, header: &Header) -> io::Result<Begins> {
+    fn begins(&mut self, header: &RecordingHeader) -> io::Result<HeaderState> {
         if self.len == 0 {
-            return Ok(Begins::Unfinished);
+            return Ok(HeaderState::Unfinished);
         }
         self.file.seek(SeekFrom::Start(0))?;
         let mut begin = Vec::new();
         (&self.file).take(FIRST_LINE).read_to_end(&mut begin)?;
         let first = begin.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         Ok(match recording::header(first) {
-            Some(first) if first == *header && first.matriarch_decisions == FORMAT => Begins::AsToday,
-            None if !begin.contains(&b'\n') && self.len < FIRST_LINE => Begins::Unfinished,
-            _ => Begins::Otherwise,
+            Some(first) if first == *header && first.matriarch_decisions == FORMAT => HeaderState::AsToday,
+            None if !begin.contains(&b'\n') && self.len < FIRST_LINE => HeaderState::Unfinished,
+            _ => HeaderState::Otherwise,
         })
     }
 
@@ -327,24 +331,33 @@ mod tests {
     use std::sync::Arc;
 
     use api::recording::{FORMAT, NEW, OLD, Recording};
-    use coordinator::{Bootstrap, Data, Myself, Postgres, Process, Repair, Store, SyncWrites};
+    use coordinator::{
+        AllowedRepairs, BootstrapPermission, DataDirState, Postgres, ProcessState, StoreState, SyncWrites,
+        ThisNode,
+    };
     use dcs::{ClusterView, Moment, Revision, Versioned};
     use serde_json::json;
 
     use super::*;
 
-    fn start(dir: &Path, memory: Recollection) -> Recorder {
+    fn start(dir: &Path, memory: RecentDecisions) -> Recorder {
         Recorder::start(dir.into(), 1 << 20, header("1"), memory, Retries::default()).unwrap()
     }
 
-    fn header(version: &str) -> Header {
+    fn header(version: &str) -> RecordingHeader {
         let version = version.to_owned();
-        Header { matriarch_decisions: FORMAT, version, scope: "demo".to_owned(), name: "n1".to_owned() }
+        RecordingHeader {
+            matriarch_decisions: FORMAT,
+            version,
+            scope: "demo".to_owned(),
+            name: "n1".to_owned(),
+        }
     }
 
     fn line(number: usize) -> Vec<u8> {
         let because = format!("reason {number}");
-        let entry = Entry { at: String::new(), quiet: 0, lost: 0, because, steps: vec!["x".repeat(80)] };
+        let entry =
+            DecisionSummary { at: String::new(), quiet: 0, lost: 0, because, steps: vec!["x".repeat(80)] };
         serde_json::to_vec(&entry).unwrap()
     }
 
@@ -366,7 +379,7 @@ mod tests {
     }
 
     /// The decisions of the only file, when it has `count` of them.
-    fn written(dir: &Path, count: usize) -> Vec<(usize, Entry, String)> {
+    fn written(dir: &Path, count: usize) -> Vec<(usize, DecisionSummary, String)> {
         soon(|| {
             recording::read(dir)
                 .ok()?
@@ -386,16 +399,16 @@ mod tests {
         let (settings, _) = config::ClusterConfig::from_document(&document);
         Observation {
             now: Moment(7),
-            me: Myself {
+            me: ThisNode {
                 name: config::NodeName::new("n1").unwrap(),
                 tags: config::Tags::default(),
                 withheld: Vec::new(),
                 restores: false,
-                bootstrap: Bootstrap::Never,
-                repair: Repair::default(),
+                bootstrap: BootstrapPermission::Never,
+                repair: AllowedRepairs::default(),
             },
             settings: Arc::new(settings),
-            store: Store {
+            store: StoreState {
                 view: Some(Arc::new(view)),
                 reachable: true,
                 silent: false,
@@ -410,7 +423,7 @@ mod tests {
             takeover: None,
             postgres: Postgres {
                 lingers: false,
-                process: Process::Gone,
+                process: ProcessState::Gone,
                 running: None,
                 upstream: None,
                 silent_since: None,
@@ -420,7 +433,7 @@ mod tests {
                 down: None,
                 catch_up_to: None,
             },
-            data: Data::Empty,
+            data: DataDirState::Empty,
             disk: Default::default(),
             timelines: Default::default(),
             jobs: Default::default(),
@@ -444,7 +457,7 @@ mod tests {
     fn two_files_never_hold_more_than_their_size_and_the_newest_decisions_are_there() {
         let dir = tempfile::tempdir().unwrap();
         let place = dir.path().join("deep/data.decisions");
-        let mut ring = Ring::new(place.clone(), 2000, header("1"));
+        let mut ring = RecorderFiles::new(place.clone(), 2000, header("1"));
         for number in 0..100 {
             ring.append(line(number)).unwrap();
             assert!(bytes(&place) <= 2000);
@@ -462,7 +475,7 @@ mod tests {
     #[test]
     fn the_next_daemon_goes_on_behind_a_torn_line() {
         let dir = tempfile::tempdir().unwrap();
-        let mut ring = Ring::new(dir.path().into(), 1 << 20, header("1"));
+        let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         ring.append(line(1)).unwrap();
         ring.append(line(2)).unwrap();
         drop(ring);
@@ -471,26 +484,26 @@ mod tests {
         let cut = |len| std::fs::File::options().write(true).open(&path).unwrap().set_len(len).unwrap();
         for torn in 1..=line(2).len() as u64 {
             cut(whole - torn);
-            let mut ring = Ring::new(dir.path().into(), 1 << 20, header("1"));
+            let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
             ring.append(line(3)).unwrap();
             // Only the line break was missing, so the line is complete.
             let expected: &[&str] =
                 if torn == 1 { &["reason 1", "reason 2", "reason 3"] } else { &["reason 1", "reason 3"] };
             assert_eq!(reasons(dir.path()), expected, "{torn}");
             cut(whole - line(2).len() as u64 - 1);
-            Ring::new(dir.path().into(), 1 << 20, header("1")).append(line(2)).unwrap();
+            RecorderFiles::new(dir.path().into(), 1 << 20, header("1")).append(line(2)).unwrap();
         }
         // The header may be incomplete too.
         cut(9);
-        Ring::new(dir.path().into(), 1 << 20, header("1")).append(line(4)).unwrap();
+        RecorderFiles::new(dir.path().into(), 1 << 20, header("1")).append(line(4)).unwrap();
         assert_eq!(reasons(dir.path()), ["reason 4"]);
     }
 
     #[test]
     fn another_version_begins_a_file_of_its_own() {
         let dir = tempfile::tempdir().unwrap();
-        Ring::new(dir.path().into(), 1 << 20, header("1")).append(line(1)).unwrap();
-        Ring::new(dir.path().into(), 1 << 20, header("2")).append(line(2)).unwrap();
+        RecorderFiles::new(dir.path().into(), 1 << 20, header("1")).append(line(1)).unwrap();
+        RecorderFiles::new(dir.path().into(), 1 << 20, header("2")).append(line(2)).unwrap();
         let files: Vec<Recording> = recording::read(dir.path()).unwrap();
         let versions: Vec<&str> = files.iter().map(|file| file.header.version.as_str()).collect();
         assert_eq!(versions, ["1", "2"]);
@@ -499,7 +512,7 @@ mod tests {
     #[test]
     fn a_decision_is_recorded_once_and_quiet_ones_are_counted() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = Recollection::default();
+        let memory = RecentDecisions::default();
         let mut recorder = start(dir.path(), memory.clone());
         let (empty, configured) = (seen(ClusterView::default()), seen(with_document()));
         for _ in 0..1000 {
@@ -509,14 +522,15 @@ mod tests {
         away.store.reachable = false;
         record(&mut recorder, &away);
         drop(recorder);
-        let entries: Vec<Entry> = written(dir.path(), 2).into_iter().map(|recorded| recorded.1).collect();
+        let entries: Vec<DecisionSummary> =
+            written(dir.path(), 2).into_iter().map(|recorded| recorded.1).collect();
         assert_eq!(entries.iter().map(|entry| entry.quiet).collect::<Vec<_>>(), [0, 999]);
         assert_eq!(memory.tell(None, None), entries);
         let text = std::fs::read_to_string(dir.path().join(NEW)).unwrap();
         assert!(!text.contains("hunter2"), "{text}");
 
         // The next run of the daemon loads the old decisions.
-        let memory = Recollection::default();
+        let memory = RecentDecisions::default();
         drop(start(dir.path(), memory.clone()));
         let remembers = || Some(memory.tell(None, None)).filter(|told| !told.is_empty());
         assert_eq!(soon(remembers), entries);
@@ -525,7 +539,7 @@ mod tests {
     #[test]
     fn what_is_recorded_decides_the_same_when_it_is_read() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = Recollection::default();
+        let memory = RecentDecisions::default();
         let mut recorder = start(dir.path(), memory);
         record(&mut recorder, &seen(with_document()));
         drop(recorder);
@@ -543,14 +557,14 @@ mod tests {
     fn a_disk_that_takes_nothing_is_no_failure() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/dev/full", dir.path().join(NEW)).unwrap();
-        let mut ring = Ring::new(dir.path().into(), 1 << 20, header("1"));
+        let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         assert_eq!(ring.append(line(1)).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         let (lost, retries) = (Arc::new(AtomicU64::new(2)), Retries::default());
-        let mut desk = Desk { ring, lost, complained: false, retries };
+        let mut desk = RecorderThread { ring, lost, complained: false, retries };
         let seen = seen(ClusterView::default());
         let decision = coordinator::decide(&seen, Memory::default());
         let recorded = RecordedDecision { observation: seen, memory: Memory::default(), decision };
-        let entry = Entry { at: "t".into(), quiet: 0, lost: 0, because: "b".into(), steps: vec![] };
+        let entry = DecisionSummary { at: "t".into(), quiet: 0, lost: 0, because: "b".into(), steps: vec![] };
         desk.keep(entry.clone(), &recorded);
         desk.keep(entry.clone(), &recorded);
         assert!(desk.complained);
@@ -565,11 +579,11 @@ mod tests {
     /// If the disk hangs, decisions are dropped and counted. Only the exit of the daemon waits for it, for
     /// a short time.
     #[test]
-    fn a_disk_that_hangs_holds_nobody_up() {
+    fn a_hung_disk_does_not_block_the_main_loop() {
         let (queue, hung) = sync_channel(QUEUE);
         let (_end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
-        let way = Way { queue: Some(queue), ended: Mutex::new(ended), lost: Arc::clone(&lost) };
+        let way = RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost: Arc::clone(&lost) };
         let mut recorder = Recorder { way: Some(way), ..Recorder::default() };
         let begun = Moment::now();
         let away = |reachable| {

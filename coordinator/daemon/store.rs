@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
-use api::audit::Act;
+use api::audit::AuditEvent;
 use config::{NodeConfig, NodeName, RaftConfig, StoreConfig};
 use coordinator::SyncWrites;
-use dcs::{Dcs, ETCD_CLOCK, Embedded, Keys, MemberAct, MemberChange, RAFT_CLOCK, Seen, StoreError};
+use dcs::{
+    ClusterKeys, Dcs, ETCD_CLOCK, EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, StoreError,
+    WatchedView,
+};
 use tokio::sync::watch;
 
 use crate::data_dir::audit as journal;
@@ -22,7 +25,7 @@ pub enum StoreConnection {
     /// As a client over the network.
     Network(Box<StoreConfig>),
     /// Through the member in this process.
-    Member(Embedded),
+    Member(EmbeddedMember),
     /// No store is configured. The text says what to write.
     Nowhere(String),
 }
@@ -39,8 +42,8 @@ impl StoreConnection {
             None => Self::Nowhere(lines(node)),
             Some(StoreConfig::Raft(raft)) if raft.self_addr.is_some() => {
                 Self::Member(match not_alone(node.matriarch.single, &node.scope, &node.name, paths) {
-                    Some(why) => Embedded::start_not_alone(raft, why)?,
-                    None => Embedded::start(raft)?,
+                    Some(why) => EmbeddedMember::start_not_alone(raft, why)?,
+                    None => EmbeddedMember::start(raft)?,
                 })
             }
             Some(store) => Self::Network(Box::new(store.clone())),
@@ -51,7 +54,7 @@ impl StoreConnection {
     ///
     /// # Errors
     /// [`StoreError::Settings`] if an address or a certificate cannot be used.
-    pub async fn connect(&self, keys: Keys, patience: Duration) -> Result<Dcs, StoreError> {
+    pub async fn connect(&self, keys: ClusterKeys, patience: Duration) -> Result<Dcs, StoreError> {
         match self {
             Self::Network(store) => Dcs::connect(store, keys, patience).await,
             Self::Member(member) => Ok(Dcs::embedded(member, keys, patience)),
@@ -211,15 +214,15 @@ pub async fn record(connection: StoreConnection, me: NodeName, paths: Paths) {
     }
 }
 
-fn act(change: &MemberChange, me: &NodeName, paths: &Paths) -> Act {
+fn act(change: &MemberChange, me: &NodeName, paths: &Paths) -> AuditEvent {
     let name = match change.act {
-        MemberAct::Admitted => "store add",
-        MemberAct::Joined => "store join",
-        MemberAct::Votes => "store vote",
-        MemberAct::Removed => "store remove",
+        MemberAction::Admitted => "store add",
+        MemberAction::Joined => "store join",
+        MemberAction::Votes => "store vote",
+        MemberAction::Removed => "store remove",
     };
     let act = journal::act(me.as_str(), name, paths);
-    Act { who: change.who(), what: change.member.clone(), why: format!("it {}", change.act), ..act }
+    AuditEvent { who: change.who(), what: change.member.clone(), why: format!("it {}", change.act), ..act }
 }
 
 /// The records of the cluster, and the connection to their store.
@@ -227,7 +230,7 @@ pub struct StoreAccess {
     /// Writes the records.
     pub dcs: Dcs,
     /// The records as the watch last saw them.
-    pub watched: watch::Receiver<Seen>,
+    pub watched: watch::Receiver<WatchedView>,
     /// The connection to the store.
     pub connection: StoreConnection,
     /// Writes of this node to the record of synchronous standbys.
@@ -236,7 +239,7 @@ pub struct StoreAccess {
 
 impl StoreAccess {
     /// Starts without own writes.
-    pub fn new(dcs: Dcs, watched: watch::Receiver<Seen>, connection: StoreConnection) -> Self {
+    pub fn new(dcs: Dcs, watched: watch::Receiver<WatchedView>, connection: StoreConnection) -> Self {
         Self { dcs, watched, connection, sync_writes: SyncWrites::default() }
     }
 }

@@ -15,7 +15,7 @@ use rustix::net::{
     socket_with,
 };
 
-use fencing::protocol::{LARGEST, NONCE, NONCE_FILE, Order, SOCKET};
+use fencing::protocol::{FencerCommand, LARGEST, NONCE, NONCE_FILE, SOCKET};
 
 /// Delay before a failed write is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -24,14 +24,14 @@ const STACK: usize = 128 << 10;
 
 /// The socket for a new daemon. A separate thread writes to the disk, so that the event loop never
 /// waits for it.
-pub struct Door {
+pub struct AdoptionSocket {
     listener: Arc<OnceLock<OwnedFd>>,
     nonce: [u8; NONCE],
     /// Sends nonces to the writing thread.
     scribe: Sender<[u8; NONCE]>,
 }
 
-impl Door {
+impl AdoptionSocket {
     /// Opens the socket in the working directory, and replaces that of an earlier fencer. If the
     /// disk fails, it tries again.
     ///
@@ -49,9 +49,9 @@ impl Door {
             }
         };
         std::thread::Builder::new().name("door".to_owned()).stack_size(STACK).spawn(write)?;
-        let door = Self { listener, nonce, scribe };
-        door.publish();
-        Ok(door)
+        let adoption_socket = Self { listener, nonce, scribe };
+        adoption_socket.publish();
+        Ok(adoption_socket)
     }
 
     /// The socket, once it exists.
@@ -72,16 +72,16 @@ impl Door {
     }
 
     /// Reads the first message of a connection.
-    pub fn first_message(guest: &OwnedFd) -> Option<Order> {
+    pub fn first_message(guest: &OwnedFd) -> Option<FencerCommand> {
         let mut buffer = [0; LARGEST];
         let (said, _) = recv(guest, &mut buffer, RecvFlags::DONTWAIT).ok()?;
-        buffer.get(..said).and_then(Order::decode)
+        buffer.get(..said).and_then(FencerCommand::decode)
     }
 
     /// Returns true if the first message contains the current nonce. Then a new nonce is written,
     /// because each is valid once.
-    pub fn admit(&mut self, first: Option<&Order>) -> bool {
-        if first != Some(&Order::Claim(self.nonce)) {
+    pub fn admit(&mut self, first: Option<&FencerCommand>) -> bool {
+        if first != Some(&FencerCommand::Claim(self.nonce)) {
             return false;
         }
         // The old nonce is not valid any more.

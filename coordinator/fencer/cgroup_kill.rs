@@ -14,7 +14,7 @@ use fencing::cgroup::Cgroup;
 const STACK: usize = 128 << 10;
 
 /// Messages to the thread.
-enum Word {
+enum CgroupMessage {
     /// Sets the postmaster.
     Guard(Option<u32>),
     /// Kills the control group of the postmaster.
@@ -22,9 +22,9 @@ enum Word {
 }
 
 /// Sends messages to the thread without waiting.
-pub struct Groups(SyncSender<Word>);
+pub struct CgroupKiller(SyncSender<CgroupMessage>);
 
-impl Groups {
+impl CgroupKiller {
     /// Starts the thread.
     ///
     /// # Errors
@@ -37,22 +37,22 @@ impl Groups {
 
     /// Sets the postmaster of the control group to kill.
     pub fn guard(&self, postmaster: Option<&OwnedFd>) {
-        let _ = self.0.try_send(Word::Guard(postmaster.and_then(number)));
+        let _ = self.0.try_send(CgroupMessage::Guard(postmaster.and_then(number)));
     }
 
     /// Kills the control group.
     pub fn strike(&self) {
-        let _ = self.0.try_send(Word::Strike);
+        let _ = self.0.try_send(CgroupMessage::Strike);
     }
 }
 
-fn serve(told: &Receiver<Word>) {
+fn serve(told: &Receiver<CgroupMessage>) {
     let mut group = None;
     while let Ok(word) = told.recv() {
         match word {
-            Word::Guard(postmaster) => group = postmaster.and_then(Cgroup::of),
+            CgroupMessage::Guard(postmaster) => group = postmaster.and_then(Cgroup::of),
             // If there is no control group, the event loop kills the processes one by one.
-            Word::Strike => drop(group.take().map(|group| group.kill())),
+            CgroupMessage::Strike => drop(group.take().map(|group| group.kill())),
         }
     }
 }

@@ -15,17 +15,17 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use crate::adoption::Door;
-use crate::cgroup_kill::Groups;
+use crate::adoption::AdoptionSocket;
+use crate::cgroup_kill::CgroupKiller;
 use crate::firewall::Firewall;
 use crate::privileges;
 use crate::rest_port::RestPort;
 use crate::watchdog::Watchdog;
 use fencing::deadline::{Deadline, Now};
 use fencing::kill::{Killed, kill};
-use fencing::last_kill::{FILE, Fired};
-use fencing::process_table::{By, Home, Scan, Stat};
-use fencing::protocol::{LARGEST, Order, Report};
+use fencing::last_kill::{FILE, LastKill};
+use fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat};
+use fencing::protocol::{FencerCommand, FencerReport, LARGEST};
 use fencing::test_faults::{self, Safety};
 
 /// How often an armed fencer measures its wake-up delay.
@@ -42,9 +42,9 @@ const ATTEMPT: Duration = Duration::from_millis(500);
 
 /// The state of the fencer.
 struct FencerState {
-    armed: Option<(Deadline, Home)>,
+    armed: Option<(Deadline, DataDirIdentity)>,
     postmaster: Option<OwnedFd>,
-    groups: Groups,
+    groups: CgroupKiller,
     /// The postmaster was alive at the deadline and was killed.
     struck: bool,
     watchdog: Watchdog,
@@ -53,7 +53,7 @@ struct FencerState {
     /// start times.
     leftovers: Vec<(u32, u64)>,
     rest_port: RestPort,
-    report: Report,
+    report: FencerReport,
     sample: Moment,
     buffer: Vec<u8>,
 }
@@ -66,21 +66,21 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
     // Block signals before other threads start, because they inherit the setting.
     privileges::ignore_signals();
     // Start this thread before taking the privileges, because only the event loop needs them.
-    let mut door = Door::open()?;
+    let mut adoption_socket = AdoptionSocket::open()?;
     let granted = privileges::take();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-    let report = Report {
+    let report = FencerReport {
         pid: std::process::id(),
         locked: granted.locked,
         realtime: granted.realtime,
         spared: granted.spared,
-        ..Report::default()
+        ..FencerReport::default()
     };
     let (sample, buffer) = (Moment::default(), vec![0; LARGEST]);
     let (watchdog, leftovers, rest_port) = (Watchdog::default(), Vec::new(), RestPort::default());
     let (armed, postmaster, struck) = (None, None, false);
-    let (groups, firewall) = (Groups::start()?, Firewall::start()?);
-    let mut vigil = FencerState {
+    let (groups, firewall) = (CgroupKiller::start()?, Firewall::start()?);
+    let mut fencer = FencerState {
         armed,
         postmaster,
         groups,
@@ -95,53 +95,54 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
     };
     let mut daemon = Some(daemon);
     let mut guest = None;
-    vigil.tell(daemon.as_ref());
+    fencer.tell(daemon.as_ref());
     loop {
-        let due = vigil.set(&timer)?;
-        let ready = wait([&timer, vigil.firewall.changed()], daemon.as_ref(), &door, guest.as_ref())?;
+        let due = fencer.set(&timer)?;
+        let ready =
+            wait([&timer, fencer.firewall.changed()], daemon.as_ref(), &adoption_socket, guest.as_ref())?;
         if ready.timer {
-            vigil.note_waking(due);
+            fencer.note_waking(due);
         }
         if ready.firewall {
-            vigil.firewall.heard();
+            fencer.firewall.heard();
         }
-        if ready.daemon && !vigil.hear(daemon.as_ref()) {
+        if ready.daemon && !fencer.hear(daemon.as_ref()) {
             daemon = None;
         }
-        if ready.door {
-            guest = door.answer();
+        if ready.adoption_socket {
+            guest = adoption_socket.answer();
         } else if ready.guest
             && let Some(successor) = guest.take()
         {
-            let first = Door::first_message(&successor);
-            if first == Some(Order::RestPort) {
-                vigil.rest_port.give(&successor);
-            } else if door.admit(first.as_ref()) {
+            let first = AdoptionSocket::first_message(&successor);
+            if first == Some(FencerCommand::RestPort) {
+                fencer.rest_port.give(&successor);
+            } else if adoption_socket.admit(first.as_ref()) {
                 daemon = Some(successor);
-                vigil.report.number = 0;
-                vigil.tell(daemon.as_ref());
+                fencer.report.number = 0;
+                fencer.tell(daemon.as_ref());
             }
         }
-        vigil.rest_port.watch(daemon.is_some(), Moment::now());
-        vigil.judge(daemon.as_ref());
-        vigil.tend(daemon.as_ref());
-        let has_work = vigil.armed.is_some()
-            || vigil.rest_port.closes().is_some()
-            || vigil.watchdog.is_open()
-            || !vigil.leftovers.is_empty();
+        fencer.rest_port.watch(daemon.is_some(), Moment::now());
+        fencer.judge(daemon.as_ref());
+        fencer.tend(daemon.as_ref());
+        let has_work = fencer.armed.is_some()
+            || fencer.rest_port.closes().is_some()
+            || fencer.watchdog.is_open()
+            || !fencer.leftovers.is_empty();
         if daemon.is_none() && !has_work {
-            vigil.firewall.finish();
+            fencer.firewall.finish();
             return Ok(());
         }
     }
 }
 
 /// The sources that have events.
-struct Ready {
+struct ReadySources {
     timer: bool,
     firewall: bool,
     daemon: bool,
-    door: bool,
+    adoption_socket: bool,
     guest: bool,
 }
 
@@ -149,11 +150,11 @@ struct Ready {
 fn wait(
     [timer, firewall]: [&OwnedFd; 2],
     daemon: Option<&OwnedFd>,
-    door: &Door,
+    adoption_socket: &AdoptionSocket,
     guest: Option<&OwnedFd>,
-) -> io::Result<Ready> {
+) -> io::Result<ReadySources> {
     let mut sources = vec![PollFd::new(timer, PollFlags::IN), PollFd::new(firewall, PollFlags::IN)];
-    let first = daemon.or_else(|| door.listener());
+    let first = daemon.or_else(|| adoption_socket.listener());
     // Until the disk has created the socket, check for it regularly.
     let pause = Timespec { tv_sec: 0, tv_nsec: AGAIN.subsec_nanos().into() };
     // Without a daemon and socket, a placeholder keeps the indexes below correct.
@@ -169,11 +170,11 @@ fn wait(
         Err(error) => return Err(error.into()),
     }
     let ready = |at: usize| sources.get(at).is_some_and(|source| !source.revents().is_empty());
-    Ok(Ready {
+    Ok(ReadySources {
         timer: ready(0),
         firewall: ready(1),
         daemon: daemon.is_some() && ready(2),
-        door: daemon.is_none() && ready(2),
+        adoption_socket: daemon.is_none() && ready(2),
         guest: ready(3),
     })
 }
@@ -241,15 +242,15 @@ impl FencerState {
                 RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
                 _ => None,
             });
-            if let Some(order) = buffer.get(..said).and_then(Order::decode) {
+            if let Some(order) = buffer.get(..said).and_then(FencerCommand::decode) {
                 self.obey(order, descriptor, daemon);
             }
         }
     }
 
-    fn obey(&mut self, order: Order, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
+    fn obey(&mut self, order: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
         match order {
-            Order::Arm { number, deadline, home } => {
+            FencerCommand::Arm { number, deadline, home } => {
                 let deadline = self.armed.take().map_or(deadline, |(before, _)| before.then(deadline));
                 self.armed = Some((deadline, home));
                 if descriptor.is_some() {
@@ -258,21 +259,21 @@ impl FencerState {
                 self.report.number = number;
                 self.tell(Some(daemon));
             }
-            Order::Extend { number, deadline } => {
+            FencerCommand::Extend { number, deadline } => {
                 if let Some((before, _)) = &mut self.armed {
                     *before = before.then(deadline);
                 }
                 self.report.number = number;
                 self.tell(Some(daemon));
             }
-            Order::Bound { number, deadline } => {
+            FencerCommand::Bound { number, deadline } => {
                 if let Some((before, _)) = &mut self.armed {
                     *before = before.no_later_than(deadline);
                 }
                 self.report.number = number;
                 self.tell(Some(daemon));
             }
-            Order::Disarm { number } => {
+            FencerCommand::Disarm { number } => {
                 match self.armed {
                     Some(_) => self.leftovers = self.left_over(),
                     None => self.firewall.expect_old_rules(),
@@ -281,12 +282,12 @@ impl FencerState {
                 self.report.number = number;
                 self.tell(Some(daemon));
             }
-            Order::Cover => self.cover(descriptor),
-            Order::RestPort => self.rest_port.keep(descriptor),
-            Order::Watch(wish) => self.watchdog.wish(wish),
-            Order::Firewall(filter) => self.firewall.set(filter),
+            FencerCommand::Cover => self.cover(descriptor),
+            FencerCommand::RestPort => self.rest_port.keep(descriptor),
+            FencerCommand::Watch(wish) => self.watchdog.wish(wish),
+            FencerCommand::Firewall(filter) => self.firewall.set(filter),
             // Valid only as the first message of a new connection.
-            Order::Claim(_) => {}
+            FencerCommand::Claim(_) => {}
         }
     }
 
@@ -329,9 +330,9 @@ impl FencerState {
         if !has_ended(postmaster) || !(self.watchdog.is_open() || self.firewall.is_installed()) {
             return Vec::new();
         }
-        let found = Scan::of(home, By::Path, &BTreeSet::new());
+        let found = ProcessScan::of(home, DirectoryMatch::Path, &BTreeSet::new());
         let members = found.map(|scan| scan.members).unwrap_or_default();
-        members.into_iter().filter_map(|pid| Some((pid, Stat::read(pid)?.started))).collect()
+        members.into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?.started))).collect()
     }
 
     /// Maintains the watchdog and the firewall while armed, and closes them when no process can serve
@@ -345,7 +346,7 @@ impl FencerState {
             }
             None => {
                 let is_there = |(pid, started): &(u32, u64)| {
-                    Stat::read(*pid).is_some_and(|stat| stat.started == *started)
+                    ProcessStat::read(*pid).is_some_and(|stat| stat.started == *started)
                 };
                 self.leftovers.retain(is_there);
                 if self.leftovers.is_empty() {
@@ -373,7 +374,7 @@ impl FencerState {
         // Close the watchdog before writing to the disk, because a disk that hangs would make it
         // reset the host.
         self.tend(daemon);
-        let fired = Fired {
+        let fired = LastKill {
             at: wall_clock(),
             epoch: due.epoch.0,
             processes: killed.processes,

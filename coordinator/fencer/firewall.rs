@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use dcs::Moment;
 use fencing::deadline::{Deadline, Now};
-use fencing::protocol::{Filter, FirewallState};
+use fencing::protocol::{FirewallPort, FirewallState};
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::nftables::Nftables;
@@ -36,22 +36,22 @@ const TRIES: u32 = 5;
 const END: Duration = Duration::from_secs(1);
 
 /// Messages to the thread.
-enum Word {
+enum FirewallMessage {
     /// Tests if the rules can be used.
-    Test(Filter),
+    Test(FirewallPort),
     /// Keeps the port open until the deadline.
-    Open(Filter, Deadline),
+    Open(FirewallPort, Deadline),
     /// Removes the rules.
-    Remove(Filter),
+    Remove(FirewallPort),
 }
 
 /// Sends messages to the thread without waiting.
 pub struct Firewall {
-    tell: Sender<Word>,
+    tell: Sender<FirewallMessage>,
     state: Arc<AtomicU64>,
     /// Readable after a change of the state.
     changed: Arc<OwnedFd>,
-    filter: Option<Filter>,
+    filter: Option<FirewallPort>,
     /// The rules may exist.
     installed: bool,
     served: Option<Deadline>,
@@ -82,9 +82,9 @@ impl Firewall {
     }
 
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.
-    pub fn set(&mut self, filter: Filter) {
+    pub fn set(&mut self, filter: FirewallPort) {
         if filter.wanted && !self.installed {
-            self.say(Word::Test(filter.clone()));
+            self.say(FirewallMessage::Test(filter.clone()));
         }
         self.filter = Some(filter);
         self.served = None;
@@ -129,13 +129,13 @@ impl Firewall {
             return;
         }
         (self.served, self.again, self.installed) = (Some(deadline), now.boot + span * RENEWED / 100, true);
-        self.say(Word::Open(filter, deadline));
+        self.say(FirewallMessage::Open(filter, deadline));
     }
 
     /// Removes the rules. Call it only when no process can serve clients any more.
     pub fn remove(&mut self) {
         if let Some(filter) = self.filter.clone().filter(|_| self.installed) {
-            self.say(Word::Remove(filter));
+            self.say(FirewallMessage::Remove(filter));
             (self.installed, self.served) = (false, None);
         }
     }
@@ -146,7 +146,7 @@ impl Firewall {
         let _ = self.ended.recv_timeout(END);
     }
 
-    fn say(&self, word: Word) {
+    fn say(&self, word: FirewallMessage) {
         // This cannot fail, because the thread runs as long as the sender exists.
         let _ = self.tell.send(word);
     }
@@ -161,12 +161,12 @@ fn span(deadline: Deadline, now: Now) -> Duration {
 /// Tests if the rules can be used, for `matriarch doctor`. Returns 0 or the error number (errno).
 pub fn test() -> i32 {
     let table = format!("matriarch/doctor/{}", std::process::id());
-    let filter = Filter { wanted: true, table, port: 5432, addresses: Vec::new() };
+    let filter = FirewallPort { wanted: true, table, port: 5432, addresses: Vec::new() };
     let tested = Nftables::open().and_then(|tables| tables.test(&filter));
     tested.map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)
 }
 
-fn serve(told: &Receiver<Word>, state: &AtomicU64, changed: &OwnedFd) {
+fn serve(told: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd) {
     let tables = Nftables::open();
     let mut current = None;
     while let Ok(word) = told.recv() {
@@ -184,14 +184,18 @@ fn serve(told: &Receiver<Word>, state: &AtomicU64, changed: &OwnedFd) {
     }
 }
 
-fn obey(tables: &Nftables, word: Word, current: &mut Option<Filter>) -> io::Result<FirewallState> {
+fn obey(
+    tables: &Nftables,
+    word: FirewallMessage,
+    current: &mut Option<FirewallPort>,
+) -> io::Result<FirewallState> {
     match word {
-        Word::Test(filter) => tables.test(&filter).map(|()| FirewallState::Usable),
-        Word::Remove(filter) => {
+        FirewallMessage::Test(filter) => tables.test(&filter).map(|()| FirewallState::Usable),
+        FirewallMessage::Remove(filter) => {
             *current = None;
             tables.remove(&filter).map(|()| FirewallState::Usable)
         }
-        Word::Open(filter, deadline) => {
+        FirewallMessage::Open(filter, deadline) => {
             let mut is_late = false;
             for _ in 0..TRIES {
                 let now = Now::read();

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use fencing::protocol::Filter;
+use fencing::protocol::FirewallPort;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, connect, recv, send, socket_with,
@@ -77,8 +77,8 @@ impl Nftables {
     ///
     /// # Errors
     /// If it is not permitted, or the kernel lacks a module.
-    pub fn install(&self, filter: &Filter, span: Duration) -> io::Result<()> {
-        let mut batch = Batch::new();
+    pub fn install(&self, filter: &FirewallPort, span: Duration) -> io::Result<()> {
+        let mut batch = NetlinkBatch::new();
         batch.without_table(&filter.table);
         batch.table(filter, span);
         self.run(batch)
@@ -88,9 +88,9 @@ impl Nftables {
     ///
     /// # Errors
     /// As for `install`.
-    pub fn test(&self, filter: &Filter) -> io::Result<()> {
-        let filter = Filter { table: format!("{}/test", filter.table), ..filter.clone() };
-        let mut batch = Batch::new();
+    pub fn test(&self, filter: &FirewallPort) -> io::Result<()> {
+        let filter = FirewallPort { table: format!("{}/test", filter.table), ..filter.clone() };
+        let mut batch = NetlinkBatch::new();
         batch.table(&filter, Duration::from_secs(1));
         batch.add(DELETE_TABLE, 0, &[text(1, &filter.table)]);
         self.run(batch)
@@ -101,8 +101,8 @@ impl Nftables {
     ///
     /// # Errors
     /// If the element has expired, or another program deleted the table.
-    pub fn renew(&self, filter: &Filter, span: Duration) -> io::Result<()> {
-        let mut batch = Batch::new();
+    pub fn renew(&self, filter: &FirewallPort, span: Duration) -> io::Result<()> {
+        let mut batch = NetlinkBatch::new();
         batch.element(DELETE_ELEMENT, filter, None);
         batch.element(NEW_ELEMENT, filter, Some(span));
         self.run(batch)
@@ -112,8 +112,8 @@ impl Nftables {
     ///
     /// # Errors
     /// If it is not permitted.
-    pub fn close(&self, filter: &Filter) -> io::Result<()> {
-        let mut batch = Batch::new();
+    pub fn close(&self, filter: &FirewallPort) -> io::Result<()> {
+        let mut batch = NetlinkBatch::new();
         batch.element(DELETE_ELEMENT, filter, None);
         match self.run(batch) {
             // The timeout has already ended.
@@ -126,15 +126,15 @@ impl Nftables {
     ///
     /// # Errors
     /// If it is not permitted.
-    pub fn remove(&self, filter: &Filter) -> io::Result<()> {
-        let mut batch = Batch::new();
+    pub fn remove(&self, filter: &FirewallPort) -> io::Result<()> {
+        let mut batch = NetlinkBatch::new();
         batch.without_table(&filter.table);
         self.run(batch)
     }
 
     /// Runs a transaction. The kernel executes it before `send` returns, so its answers are there
     /// then.
-    fn run(&self, batch: Batch) -> io::Result<()> {
+    fn run(&self, batch: NetlinkBatch) -> io::Result<()> {
         send(&self.0, &batch.finish(), SendFlags::empty())?;
         let (mut answer, mut confirmed) = ([0; 8192], false);
         let mut failed = None;
@@ -178,9 +178,9 @@ fn errors(mut answers: &[u8]) -> Vec<i32> {
 }
 
 /// The messages of one transaction.
-struct Batch(Vec<u8>);
+struct NetlinkBatch(Vec<u8>);
 
-impl Batch {
+impl NetlinkBatch {
     fn new() -> Self {
         let mut batch = Self(Vec::with_capacity(2048));
         // NFNL_MSG_BATCH_BEGIN
@@ -217,7 +217,7 @@ impl Batch {
         self.add(DELETE_TABLE, 0, &[text(1, name)]);
     }
 
-    fn table(&mut self, filter: &Filter, span: Duration) {
+    fn table(&mut self, filter: &FirewallPort, span: Duration) {
         let table = text(1, &filter.table);
         self.add(NEW_TABLE, CREATE, std::slice::from_ref(&table));
         // The set has timeouts (0x10), its key is an `inet_service` (13) of 2 bytes, and its ID is 1.
@@ -239,7 +239,7 @@ impl Batch {
         }
     }
 
-    fn element(&mut self, kind: u16, filter: &Filter, span: Option<Duration>) {
+    fn element(&mut self, kind: u16, filter: &FirewallPort, span: Option<Duration>) {
         let mut element = vec![nested(1, &[attribute(1, &filter.port.to_be_bytes())])];
         if let Some(span) = span {
             let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);

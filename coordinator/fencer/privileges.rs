@@ -6,7 +6,7 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 
 use crate::sched;
-use fencing::process_table::{By, Home, Scan};
+use fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan};
 
 /// Enough memory for the fencer, in bytes. If the limit is lower, only the current memory is
 /// locked, because later allocations could fail.
@@ -14,7 +14,7 @@ const AMPLE: u64 = 64 << 20;
 
 /// The permissions that were granted.
 #[derive(Debug, Clone, Copy)]
-pub struct Granted {
+pub struct GrantedPrivileges {
     /// Its memory is locked.
     pub locked: bool,
     /// It has real-time priority.
@@ -30,7 +30,7 @@ pub fn ignore_signals() {
 }
 
 /// Requests all privileges.
-pub fn take() -> Granted {
+pub fn take() -> GrantedPrivileges {
     let spared = std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
     rehearse();
     let ample = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
@@ -39,13 +39,13 @@ pub fn take() -> Granted {
     } else {
         mlockall(MlockAllFlags::CURRENT)
     };
-    Granted { locked: locked.is_ok(), realtime: sched::realtime(), spared }
+    GrantedPrivileges { locked: locked.is_ok(), realtime: sched::realtime(), spared }
 }
 
 /// Scans the process table once for an instance that does not exist. This loads the code and memory
 /// for later scans.
 fn rehearse() {
-    let nobody = Home::known(b"matriarch-rehearsal".to_vec(), "/nonexistent".into(), None);
+    let nobody = DataDirIdentity::known(b"matriarch-rehearsal".to_vec(), "/nonexistent".into(), None);
     let sessions = std::iter::once(u32::MAX).collect();
-    let _ = Scan::of(&nobody, By::Identity, &sessions);
+    let _ = ProcessScan::of(&nobody, DirectoryMatch::Identity, &sessions);
 }

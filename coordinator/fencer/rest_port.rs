@@ -5,7 +5,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::Duration;
 
 use dcs::Moment;
-use fencing::protocol::Order;
+use fencing::protocol::FencerCommand;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 /// How long the port stays open without a daemon. HAProxy's checks wait for 2 s
@@ -48,7 +48,7 @@ impl RestPort {
         if !sockets.is_empty() {
             control.push(SendAncillaryMessage::ScmRights(&sockets));
         }
-        let message = Order::RestPort.encode();
+        let message = FencerCommand::RestPort.encode();
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         // If this fails, the daemon opens a port of its own.
         let _ = sendmsg(daemon, &[std::io::IoSlice::new(&message)], &mut control, flags);

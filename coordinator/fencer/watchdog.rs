@@ -12,7 +12,7 @@ use dcs::Moment;
 
 use crate::wdioc;
 use fencing::deadline::{Deadline, Now};
-use fencing::protocol::{Watch, Wish};
+use fencing::protocol::{WatchdogSettings, WatchdogState};
 
 /// How long before the watchdog fires the instance is killed, so that the host need not be reset.
 /// The value depends on the timeout.
@@ -25,15 +25,15 @@ const AGAIN: Duration = Duration::from_secs(2);
 /// The state of the watchdog.
 #[derive(Default)]
 pub struct Watchdog {
-    wish: Option<Wish>,
-    open: Option<Open>,
-    watch: Watch,
+    wish: Option<WatchdogSettings>,
+    open: Option<OpenWatchdog>,
+    watch: WatchdogState,
     tried: Option<Moment>,
 }
 
-struct Open {
+struct OpenWatchdog {
     device: File,
-    wish: Wish,
+    wish: WatchdogSettings,
     timeout: Duration,
     pinged: Moment,
     /// The lease deadline at the last ping.
@@ -42,18 +42,19 @@ struct Open {
 
 impl Watchdog {
     /// Sets the wanted device and timeout. `None` closes the watchdog.
-    pub fn wish(&mut self, wish: Option<Wish>) {
+    pub fn wish(&mut self, wish: Option<WatchdogSettings>) {
         if self.wish != wish {
             (self.wish, self.tried) = (wish, None);
         }
-        let moved = |open: &Open| self.wish.as_ref().is_none_or(|wish| wish.device != open.wish.device);
+        let moved =
+            |open: &OpenWatchdog| self.wish.as_ref().is_none_or(|wish| wish.device != open.wish.device);
         if self.open.as_ref().is_some_and(moved) {
             self.close();
         }
     }
 
     /// The state for the daemon.
-    pub fn watch(&self) -> Watch {
+    pub fn watch(&self) -> WatchdogState {
         self.watch
     }
 
@@ -79,14 +80,14 @@ impl Watchdog {
                     Ok(open) => {
                         let seconds = open.timeout.as_secs();
                         self.open = Some(open);
-                        Watch::Active(seconds)
+                        WatchdogState::Active(seconds)
                     }
                     Err(watch) => watch,
                 };
             }
             Some(open) if open.wish.timeout != wish.timeout && fits(wanted, deadline, now) => {
                 match open.set(wish.clone(), now) {
-                    Ok(()) => self.watch = Watch::Active(open.timeout.as_secs()),
+                    Ok(()) => self.watch = WatchdogState::Active(open.timeout.as_secs()),
                     Err(watch) => {
                         // With the old timeout it would get no more pings, and the instance would
                         // be killed before it fires.
@@ -97,7 +98,7 @@ impl Watchdog {
             }
             Some(open) if open.is_due(deadline, now) && fits(open.timeout, deadline, now) => {
                 self.watch = match open.ping(deadline, now) {
-                    Ok(()) => Watch::Active(open.timeout.as_secs()),
+                    Ok(()) => WatchdogState::Active(open.timeout.as_secs()),
                     Err(error) => failed(&error),
                 };
             }
@@ -111,7 +112,7 @@ impl Watchdog {
             // If this fails, the watchdog will fire, and nothing can stop it.
             let _ = open.device.write_all(b"V");
         }
-        (self.watch, self.tried) = (Watch::Off, None);
+        (self.watch, self.tried) = (WatchdogState::Off, None);
     }
 
     /// Returns true if the watchdog will fire soon.
@@ -132,7 +133,7 @@ impl Watchdog {
     }
 }
 
-impl Open {
+impl OpenWatchdog {
     /// When the instance is killed if no ping is possible: shortly before the watchdog resets the
     /// host.
     fn kills(&self) -> Moment {
@@ -157,7 +158,7 @@ impl Open {
         Ok(())
     }
 
-    fn set(&mut self, wish: Wish, now: Now) -> Result<(), Watch> {
+    fn set(&mut self, wish: WatchdogSettings, now: Now) -> Result<(), WatchdogState> {
         let timeout = if wish.testing {
             self.device
                 .write_all(format!("Ctimeout={}\n", wish.timeout).as_bytes())
@@ -168,15 +169,15 @@ impl Open {
         self.wish = wish;
         let seconds = timeout.map_err(|error| failed(&error))?;
         (self.timeout, self.pinged) = (Duration::from_secs(seconds), now.boot);
-        if seconds > self.wish.limit.into() { Err(Watch::TooLong(seconds)) } else { Ok(()) }
+        if seconds > self.wish.limit.into() { Err(WatchdogState::TooLong(seconds)) } else { Ok(()) }
     }
 }
 
-fn open(wish: Wish, now: Now) -> Result<Open, Watch> {
+fn open(wish: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState> {
     // Do not block if the device is a named pipe without a reader.
     let device = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&wish.device);
     let device = device.map_err(|error| failed(&error))?;
-    let mut open = Open {
+    let mut open = OpenWatchdog {
         device,
         wish: wish.clone(),
         timeout: Duration::ZERO,
@@ -202,8 +203,8 @@ fn lead(timeout: Duration) -> Duration {
     (timeout / 20).clamp(least, most)
 }
 
-fn failed(error: &io::Error) -> Watch {
-    Watch::Failed(error.raw_os_error().unwrap_or(libc::EIO))
+fn failed(error: &io::Error) -> WatchdogState {
+    WatchdogState::Failed(error.raw_os_error().unwrap_or(libc::EIO))
 }
 
 fn nanos(span: Duration) -> u64 {

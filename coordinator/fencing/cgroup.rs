@@ -16,7 +16,7 @@ const PREFIX: &str = "postgres-";
 ///
 /// # Errors
 /// If this is not permitted: the service manager must delegate the group (systemd: `Delegate=yes`).
-pub fn enclose(postmaster: u32) -> io::Result<()> {
+pub fn move_into_own_cgroup(postmaster: u32) -> io::Result<()> {
     let here = dir_of("self")?;
     sweep(&here);
     let group = here.join(format!("{PREFIX}{postmaster}"));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_second_version_there_is_none() {
+    fn without_cgroup_v2_there_is_no_group() {
         assert_eq!(locate("4:memory:/x\n", HYBRID), None);
         assert_eq!(locate("0::/x\n", HYBRID.lines().next().unwrap()), None);
     }

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn either_clock_ends_it() {
+    fn either_clock_triggers_the_deadline() {
         let deadline = at(1, 10);
         let now = |boot, raw| Now { boot: Moment(boot * SECOND), raw: raw * SECOND };
         assert!(!deadline.passed(now(9, 9)));
@@ -122,7 +122,7 @@ mod tests {
     /// The second clock may end the deadline earlier, by at most a ninth of the answer time, but
     /// never later.
     #[test]
-    fn a_late_answer_buys_less() {
+    fn a_late_renewal_extends_the_deadline_less() {
         let (sent, end) = (Moment(100 * SECOND), Moment(104 * SECOND));
         let now = Now { boot: Moment(100 * SECOND + 900_000_000), raw: 7 * SECOND };
         let deadline = Deadline::of(Epoch(3), sent, end, now);

@@ -13,7 +13,7 @@ use dcs::Moment;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::process_table::{By, Home, Scan, Stat};
+use super::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat};
 
 /// Errors of finding or ending the processes.
 #[derive(Debug, thiserror::Error)]
@@ -59,13 +59,13 @@ pub struct Killed {
 /// # Errors
 /// If processes are left after `limit`, or cannot be found or killed. The caller must then try
 /// again.
-pub fn kill(home: &Home, limit: Duration) -> Result<Killed, ProcessError> {
+pub fn kill(home: &DataDirIdentity, limit: Duration) -> Result<Killed, ProcessError> {
     let end = Moment::now() + limit;
     let mut killed = Killed::default();
     let mut sessions = BTreeSet::new();
-    for by in [By::Path, By::Identity] {
+    for by in [DirectoryMatch::Path, DirectoryMatch::Identity] {
         loop {
-            let scan = Scan::of(home, by, &sessions)?;
+            let scan = ProcessScan::of(home, by, &sessions)?;
             sessions.extend(scan.members.iter().copied());
             let (roots, others): (Vec<u32>, Vec<u32>) =
                 scan.members.iter().partition(|pid| scan.is_root(**pid));
@@ -97,7 +97,7 @@ pub fn kill(home: &Home, limit: Duration) -> Result<Killed, ProcessError> {
 }
 
 /// Kills a process from a scan, if it is still the same one. Returns a pidfd to wait for its end.
-fn kill_one(scan: &Scan, pid: u32) -> Result<Option<OwnedFd>, ProcessError> {
+fn kill_one(scan: &ProcessScan, pid: u32) -> Result<Option<OwnedFd>, ProcessError> {
     let Some(number) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
     let failed = |error: rustix::io::Errno| match error {
         rustix::io::Errno::SRCH => Ok(None),
@@ -107,7 +107,7 @@ fn kill_one(scan: &Scan, pid: u32) -> Result<Option<OwnedFd>, ProcessError> {
         Ok(pidfd) => pidfd,
         Err(error) => return failed(error),
     };
-    if !Stat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
+    if !ProcessStat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
         return Ok(None);
     }
     match pidfd_send_signal(&pidfd, Signal::KILL) {

@@ -6,7 +6,7 @@ pub const FILE: &str = "fired";
 
 /// The content of the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
-pub struct Fired {
+pub struct LastKill {
     /// Time on the wall clock, in epoch seconds.
     pub at: u64,
     /// Epoch of the deadline. 0 if there was none.
@@ -21,7 +21,7 @@ pub struct Fired {
     pub daemon: bool,
 }
 
-impl Fired {
+impl LastKill {
     /// The record as a line of JSON.
     pub fn line(&self) -> String {
         let Self { at, epoch, processes, signalled_us, gone_us, daemon } = self;

@@ -28,7 +28,7 @@ const STAT: usize = 1024;
 
 /// The fields of `/proc/<pid>/stat` that identify a process and its relatives.
 #[derive(Debug, Clone, Copy)]
-pub struct Stat {
+pub struct ProcessStat {
     /// Process ID of the parent.
     pub parent: u32,
     /// Process ID of the session leader.
@@ -39,7 +39,7 @@ pub struct Stat {
     pub frozen: bool,
 }
 
-impl Stat {
+impl ProcessStat {
     /// Reads the fields. `None` if the process does not exist or is a zombie.
     pub fn read(pid: u32) -> Option<Self> {
         let mut line = [0; STAT];
@@ -68,24 +68,28 @@ pub fn is_frozen(line: &[u8]) -> bool {
 }
 
 /// The result of one scan of the process table.
-pub struct Scan {
+pub struct ProcessScan {
     /// When the scan started.
     pub seen: Moment,
     /// All processes. Empty if none belongs to the instance.
-    pub all: BTreeMap<u32, Stat>,
+    pub all: BTreeMap<u32, ProcessStat>,
     /// Server processes that work in the data directory.
     pub servers: BTreeSet<u32>,
     /// All processes of the instance: the servers, their descendants, and their sessions.
     pub members: BTreeSet<u32>,
 }
 
-impl Scan {
+impl ProcessScan {
     /// Scans the process table. `led_before` are killed processes: other processes in their
     /// sessions belong to the instance too.
     ///
     /// # Errors
     /// If the process table cannot be read.
-    pub fn of(home: &Home, by: By, led_before: &BTreeSet<u32>) -> Result<Self, ProcessError> {
+    pub fn of(
+        home: &DataDirIdentity,
+        by: DirectoryMatch,
+        led_before: &BTreeSet<u32>,
+    ) -> Result<Self, ProcessError> {
         // Read the time before the scan, so that the result is not claimed for a later time.
         let seen = Moment::now();
         let mut pids = Vec::new();
@@ -96,16 +100,16 @@ impl Scan {
             let pid = name.to_str().and_then(|name| name.parse::<u32>().ok());
             let Some(pid) = pid.filter(|pid| *pid != 1 && *pid != std::process::id()) else { continue };
             match home.work_of(pid, by) {
-                Work::Server => drop(servers.insert(pid)),
-                Work::Script => drop(scripts.insert(pid)),
-                Work::Other => {}
+                ProcessKind::Server => drop(servers.insert(pid)),
+                ProcessKind::Script => drop(scripts.insert(pid)),
+                ProcessKind::Other => {}
             }
             pids.push(pid);
         }
         let mut all = BTreeMap::new();
         // Other processes are needed only to find relatives of a server or of killed processes.
         if !servers.is_empty() || !scripts.is_empty() || !led_before.is_empty() {
-            all.extend(pids.into_iter().filter_map(|pid| Some((pid, Stat::read(pid)?))));
+            all.extend(pids.into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?))));
         }
         servers.retain(|pid| all.contains_key(pid));
         scripts.retain(|pid| all.contains_key(pid));
@@ -147,7 +151,7 @@ impl Scan {
 
 /// How to identify the working directory of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum By {
+pub enum DirectoryMatch {
     /// By its path. This needs no disk.
     Path,
     /// By its path, or by device and inode. This also finds other names of the directory, and
@@ -157,7 +161,7 @@ pub enum By {
 
 /// The data directory, as needed to find its processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Home {
+pub struct DataDirIdentity {
     /// File name of the server program.
     pub server: Vec<u8>,
     /// The resolved path of the data directory.
@@ -168,7 +172,7 @@ pub struct Home {
     pub uid: u32,
 }
 
-impl Home {
+impl DataDirIdentity {
     /// Reads the data directory. If the disk hangs, this waits.
     pub fn of(data_dir: &Path, server: &str) -> Self {
         let path = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
@@ -188,40 +192,40 @@ impl Home {
     /// When a process ends, Linux first releases its memory and program name, then its files, then
     /// its working directory. So a process in this directory without a program name is still
     /// ending.
-    fn work_of(&self, pid: u32, by: By) -> Work {
+    fn work_of(&self, pid: u32, by: DirectoryMatch) -> ProcessKind {
         let link = |name: &str| fs::read_link(format!("/proc/{pid}/{name}"));
         let runs_server = |exe: PathBuf| {
             let name = undeleted(&exe).file_name().unwrap_or_default().as_bytes();
             name == self.server || name == POSTGRES
         };
         let is_other = link("exe").is_ok_and(|exe| !runs_server(exe));
-        if is_other && by == By::Path {
-            return Work::Other;
+        if is_other && by == DirectoryMatch::Path {
+            return ProcessKind::Other;
         }
         if !fs::metadata(format!("/proc/{pid}")).is_ok_and(|meta| meta.uid() == self.uid) {
-            return Work::Other;
+            return ProcessKind::Other;
         }
         let named = link("cwd").is_ok_and(|cwd| undeleted(&cwd) == self.path);
         let same = || {
             let now = fs::metadata(format!("/proc/{pid}/cwd")).ok().map(|meta| (meta.dev(), meta.ino()));
-            by == By::Identity && now.is_some() && now == self.identity
+            by == DirectoryMatch::Identity && now.is_some() && now == self.identity
         };
         // In a container, the same path can be another directory. Its server must not be killed.
         let here =
             if named && !is_elsewhere(link("ns/pid").ok()) { true } else { (named || !is_other) && same() };
         if !here {
-            return Work::Other;
+            return ProcessKind::Other;
         }
         match is_other {
-            true if becomes_server(pid) => Work::Script,
-            true => Work::Other,
-            false => Work::Server,
+            true if becomes_server(pid) => ProcessKind::Script,
+            true => ProcessKind::Other,
+            false => ProcessKind::Server,
         }
     }
 }
 
 /// What a process does for the instance.
-enum Work {
+enum ProcessKind {
     /// It is a server in the data directory.
     Server,
     /// It is a wrapper script that starts a server.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use dcs::{Epoch, Moment};
 
 use super::deadline::Deadline;
-use super::process_table::Home;
+use super::process_table::DataDirIdentity;
 
 /// Maximum size of a message: a path, a program name, and numbers.
 pub const LARGEST: usize = 8192;
@@ -23,7 +23,7 @@ pub const NONCE_FILE: &str = "nonce";
 
 /// Messages of the daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Order {
+pub enum FencerCommand {
     /// Kills this instance at the deadline. If the fencer is already armed, the deadline changes
     /// only as in [`Deadline::then`].
     Arm {
@@ -32,7 +32,7 @@ pub enum Order {
         /// The deadline.
         deadline: Deadline,
         /// The instance to kill.
-        home: Home,
+        home: DataDirIdentity,
     },
     /// Extends the deadline, if the fencer is armed.
     Extend {
@@ -57,9 +57,9 @@ pub enum Order {
     /// Sets a new postmaster. Its pidfd is attached to the message.
     Cover,
     /// Sets the watchdog to use while armed. `None`: no watchdog.
-    Watch(Option<Wish>),
+    Watch(Option<WatchdogSettings>),
     /// Sets the port that the lease firewall closes at the deadline.
-    Firewall(Filter),
+    Firewall(FirewallPort),
     /// Connects a new daemon. It must be the first message on the socket.
     Claim([u8; NONCE]),
     /// Keeps the attached listening socket of the REST server for the next daemon; without one, the
@@ -69,7 +69,7 @@ pub enum Order {
 
 /// The settings of a watchdog.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wish {
+pub struct WatchdogSettings {
     /// Path of the device.
     pub device: PathBuf,
     /// The device is a test file: the timeout is written into it, as in Patroni's tests.
@@ -82,7 +82,7 @@ pub struct Wish {
 
 /// The state of the watchdog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Watch {
+pub enum WatchdogState {
     /// It is closed.
     #[default]
     Off,
@@ -96,7 +96,7 @@ pub enum Watch {
 
 /// The port of Postgres, for the lease firewall.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Filter {
+pub struct FirewallPort {
     /// False if the firewall is off. Then only the rules of an earlier run are removed.
     pub wanted: bool,
     /// Name of the table. Each member has its own.
@@ -145,7 +145,7 @@ impl FirewallState {
 
 /// Reports of the fencer: one after each numbered message, and after each kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Report {
+pub struct FencerReport {
     /// Number of the last message.
     pub number: u64,
     /// Process ID of the fencer.
@@ -173,12 +173,12 @@ pub struct Report {
     /// The OOM killer does not choose it.
     pub spared: bool,
     /// State of the watchdog.
-    pub watch: Watch,
+    pub watch: WatchdogState,
     /// State of the lease firewall.
     pub firewall: FirewallState,
 }
 
-impl Order {
+impl FencerCommand {
     /// Encodes the message.
     pub fn encode(&self) -> Vec<u8> {
         match self {
@@ -201,12 +201,12 @@ impl Order {
             Self::Disarm { number } => message(b'D', &[*number]),
             Self::Cover => message(b'C', &[]),
             Self::Watch(None) => message(b'W', &[]),
-            Self::Watch(Some(Wish { device, testing, timeout, limit })) => {
+            Self::Watch(Some(WatchdogSettings { device, testing, timeout, limit })) => {
                 let mut message = message(b'W', &[(*testing).into(), (*timeout).into(), (*limit).into()]);
                 message.extend(device.as_os_str().as_bytes());
                 message
             }
-            Self::Firewall(Filter { wanted, table, port, addresses }) => {
+            Self::Firewall(FirewallPort { wanted, table, port, addresses }) => {
                 let mut message = message(b'F', &[(*wanted).into(), (*port).into()]);
                 let addresses: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
                 message.extend(format!("{}\0{table}", addresses.join(",")).as_bytes());
@@ -230,7 +230,11 @@ impl Order {
                 let (server, path) = (rest.get(..end)?, rest.get(end + 1..)?);
                 let path = PathBuf::from(OsString::from_vec(path.to_vec()));
                 let identity = (known == 1).then_some((device, inode));
-                Some(Self::Arm { number, deadline, home: Home::known(server.to_vec(), path, identity) })
+                Some(Self::Arm {
+                    number,
+                    deadline,
+                    home: DataDirIdentity::known(server.to_vec(), path, identity),
+                })
             }
             b'E' => Some(Self::Extend { number: take(&mut rest)?, deadline: take_deadline(&mut rest)? }),
             b'B' => Some(Self::Bound { number: take(&mut rest)?, deadline: take_deadline(&mut rest)? }),
@@ -242,14 +246,14 @@ impl Order {
                 let (timeout, limit) = (take(&mut rest)?, take(&mut rest)?);
                 let (timeout, limit) = (timeout.try_into().ok()?, limit.try_into().ok()?);
                 let device = PathBuf::from(OsString::from_vec(rest.to_vec()));
-                Some(Self::Watch(Some(Wish { device, testing, timeout, limit })))
+                Some(Self::Watch(Some(WatchdogSettings { device, testing, timeout, limit })))
             }
             b'F' => {
                 let (wanted, port) = (take(&mut rest)? == 1, take(&mut rest)?.try_into().ok()?);
                 let (addresses, table) = std::str::from_utf8(rest).ok()?.split_once('\0')?;
                 let addresses = addresses.split(',').filter(|address| !address.is_empty());
                 let addresses = addresses.map(str::parse).collect::<Result<_, _>>().ok()?;
-                Some(Self::Firewall(Filter { wanted, table: table.to_owned(), port, addresses }))
+                Some(Self::Firewall(FirewallPort { wanted, table: table.to_owned(), port, addresses }))
             }
             b'S' => rest.try_into().ok().map(Self::Claim),
             b'P' => Some(Self::RestPort),
@@ -258,14 +262,14 @@ impl Order {
     }
 }
 
-impl Report {
+impl FencerReport {
     /// Encodes the report.
     pub fn encode(&self) -> Vec<u8> {
         let (watch, value) = match self.watch {
-            Watch::Off => (0, 0),
-            Watch::Active(seconds) => (1, seconds),
-            Watch::TooLong(seconds) => (2, seconds),
-            Watch::Failed(error) => (3, u64::from(error.unsigned_abs())),
+            WatchdogState::Off => (0, 0),
+            WatchdogState::Active(seconds) => (1, seconds),
+            WatchdogState::TooLong(seconds) => (2, seconds),
+            WatchdogState::Failed(error) => (3, u64::from(error.unsigned_abs())),
         };
         let numbers = [
             self.number,
@@ -308,10 +312,10 @@ impl Report {
             spared: take(rest)? == 1,
             // Earlier versions of the fencer have no watchdog and no lease firewall.
             watch: match (take(rest).unwrap_or(0), take(rest).unwrap_or(0)) {
-                (1, seconds) => Watch::Active(seconds),
-                (2, seconds) => Watch::TooLong(seconds),
-                (3, error) => Watch::Failed(i32::try_from(error).unwrap_or(libc::EIO)),
-                _ => Watch::Off,
+                (1, seconds) => WatchdogState::Active(seconds),
+                (2, seconds) => WatchdogState::TooLong(seconds),
+                (3, error) => WatchdogState::Failed(i32::try_from(error).unwrap_or(libc::EIO)),
+                _ => WatchdogState::Off,
             },
             firewall: FirewallState::decode(take(rest).unwrap_or(0)),
         })
@@ -346,51 +350,72 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_side_says_the_other_hears() {
+    fn messages_round_trip() {
         let deadline = Deadline { epoch: Epoch(-7), boot: Moment(1 << 60), raw: 3 };
-        let home = Home::known(b"postgres15".to_vec(), "/srv/pg \u{fc}".into(), Some((1, 2)));
+        let home = DataDirIdentity::known(b"postgres15".to_vec(), "/srv/pg \u{fc}".into(), Some((1, 2)));
         let orders = [
-            Order::Arm { number: 4, deadline, home: home.clone() },
-            Order::Arm { number: 4, deadline, home: Home { identity: None, ..home } },
-            Order::Extend { number: 5, deadline },
-            Order::Bound { number: 6, deadline },
-            Order::Disarm { number: 9 },
-            Order::Cover,
-            Order::Claim([7; NONCE]),
-            Order::RestPort,
-            Order::Watch(None),
-            Order::Watch(Some(Wish { device: "/dev/wd".into(), testing: true, timeout: 15, limit: 17 })),
-            Order::Firewall(Filter {
+            FencerCommand::Arm { number: 4, deadline, home: home.clone() },
+            FencerCommand::Arm { number: 4, deadline, home: DataDirIdentity { identity: None, ..home } },
+            FencerCommand::Extend { number: 5, deadline },
+            FencerCommand::Bound { number: 6, deadline },
+            FencerCommand::Disarm { number: 9 },
+            FencerCommand::Cover,
+            FencerCommand::Claim([7; NONCE]),
+            FencerCommand::RestPort,
+            FencerCommand::Watch(None),
+            FencerCommand::Watch(Some(WatchdogSettings {
+                device: "/dev/wd".into(),
+                testing: true,
+                timeout: 15,
+                limit: 17,
+            })),
+            FencerCommand::Firewall(FirewallPort {
                 wanted: true,
                 table: "matriarch/demo/n1".into(),
                 port: 5432,
                 addresses: vec!["10.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
             }),
-            Order::Firewall(Filter { wanted: false, table: "m".into(), port: 1, addresses: Vec::new() }),
+            FencerCommand::Firewall(FirewallPort {
+                wanted: false,
+                table: "m".into(),
+                port: 1,
+                addresses: Vec::new(),
+            }),
         ];
         for order in orders {
-            assert_eq!(Order::decode(&order.encode()), Some(order));
+            assert_eq!(FencerCommand::decode(&order.encode()), Some(order));
         }
-        let report =
-            Report { pid: 5, armed: true, epoch: Epoch(3), gone: 12, spared: true, ..Report::default() };
-        for watch in [Watch::Off, Watch::Active(15), Watch::TooLong(60), Watch::Failed(13)] {
-            let report = Report { watch, ..report };
-            assert_eq!(Report::decode(&report.encode()), Some(report));
+        let report = FencerReport {
+            pid: 5,
+            armed: true,
+            epoch: Epoch(3),
+            gone: 12,
+            spared: true,
+            ..FencerReport::default()
+        };
+        for watch in [
+            WatchdogState::Off,
+            WatchdogState::Active(15),
+            WatchdogState::TooLong(60),
+            WatchdogState::Failed(13),
+        ] {
+            let report = FencerReport { watch, ..report };
+            assert_eq!(FencerReport::decode(&report.encode()), Some(report));
         }
         let states = [FirewallState::Off, FirewallState::Usable, FirewallState::Active];
         for firewall in states.into_iter().chain([FirewallState::Failed(libc::EPERM)]) {
-            let report = Report { firewall, ..report };
-            assert_eq!(Report::decode(&report.encode()), Some(report));
+            let report = FencerReport { firewall, ..report };
+            assert_eq!(FencerReport::decode(&report.encode()), Some(report));
         }
         let earlier = report.encode();
-        assert_eq!(Report::decode(&earlier[..earlier.len() - 24]), Some(report));
+        assert_eq!(FencerReport::decode(&earlier[..earlier.len() - 24]), Some(report));
     }
 
     #[test]
-    fn what_cannot_be_read_is_nothing() {
+    fn unreadable_messages_are_ignored() {
         for message in [&b""[..], b"A123", b"X", b"E1234567812345678", b"S123", b"R"] {
-            assert_eq!(Order::decode(message), None);
-            assert_eq!(Report::decode(message), None);
+            assert_eq!(FencerCommand::decode(message), None);
+            assert_eq!(FencerReport::decode(message), None);
         }
     }
 }

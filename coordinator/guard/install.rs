@@ -10,15 +10,15 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use rustix::fs::{AtFlags, CWD, unlinkat};
 
-use crate::node::Guarded;
-use crate::paths::{MARK, Place, TOOLS};
+use crate::node::GuardedNode;
+use crate::paths::{InstallRoot, MARK, TOOLS};
 
 /// Installs the guard on this host for the node of a configuration.
 ///
 /// # Errors
 /// If the configuration is invalid, another file is in the way, or a write fails.
-pub fn install(place: &Place, config: &Path) -> anyhow::Result<ExitCode> {
-    let node = Guarded::of(config)?;
+pub fn install(place: &InstallRoot, config: &Path) -> anyhow::Result<ExitCode> {
+    let node = GuardedNode::of(config)?;
     let program = std::env::current_exe().context("where this program is")?;
     if place.root == Path::new("/")
         && let Some(open) = replaceable(&program)
@@ -65,7 +65,7 @@ fn replaceable(program: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If something cannot be removed.
-pub fn remove(place: &Place) -> anyhow::Result<ExitCode> {
+pub fn remove(place: &InstallRoot) -> anyhow::Result<ExitCode> {
     let mut paths: Vec<PathBuf> = TOOLS.iter().map(|tool| place.bin().join(tool)).collect();
     paths.push(place.profile());
     let mut left = Vec::new();
@@ -107,9 +107,9 @@ pub fn is_ours(path: &Path) -> anyhow::Result<bool> {
     }
 }
 
-type File = (PathBuf, String, u32);
+type InstalledFile = (PathBuf, String, u32);
 
-fn files(place: &Place, program: &Path) -> anyhow::Result<Vec<File>> {
+fn files(place: &InstallRoot, program: &Path) -> anyhow::Result<Vec<InstalledFile>> {
     let quote = |path: &Path| -> anyhow::Result<String> {
         let text = path.to_str().with_context(|| format!("{} is no text", path.display()))?;
         Ok(shlex::try_quote(text)?.into_owned())

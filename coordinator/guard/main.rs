@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 
-use crate::paths::Place;
+use crate::paths::InstallRoot;
 
 const USAGE: &str = "\
 Usage: matriarch guard install CONFIG [--root DIR]   guard the shells of this host for the node of CONFIG
@@ -50,9 +50,9 @@ fn run(mut arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
     if verb == "--shim"
         && let [tool, root, given @ ..] = arguments.as_slice()
     {
-        return Ok(shim::run(&Place { root: root.into() }, tool, given));
+        return Ok(shim::run(&InstallRoot { root: root.into() }, tool, given));
     }
-    let place = Place::taken_from(&mut arguments)?;
+    let place = InstallRoot::taken_from(&mut arguments)?;
     match (verb.to_str(), arguments.as_slice()) {
         (Some("prompt"), []) => {
             print!("{}", role::prompt(&place));

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use crate::paths::Place;
+use crate::paths::InstallRoot;
 
 /// One guarded node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Guarded {
+pub struct GuardedNode {
     /// Name of the cluster.
     pub scope: String,
     /// Name of the member.
@@ -31,7 +31,7 @@ pub struct Guarded {
 
 /// A protected path.
 #[derive(Debug, Clone)]
-pub struct Kept {
+pub struct ProtectedPath {
     /// The path.
     pub path: PathBuf,
     /// Description of the path.
@@ -40,7 +40,7 @@ pub struct Kept {
     pub instead: String,
 }
 
-impl Guarded {
+impl GuardedNode {
     /// Reads the configuration of a node.
     ///
     /// # Errors
@@ -70,13 +70,13 @@ impl Guarded {
     }
 
     /// All protected paths of the node, including the current targets of links.
-    pub fn kept(&self) -> Vec<Kept> {
+    pub fn kept(&self) -> Vec<ProtectedPath> {
         let reinit = format!("matriarchctl reinit {} {}", self.scope, self.name);
         let mut kept = Vec::new();
         let mut keep = |path: &Path, what: &'static str, instead: &str| {
             let real = path.canonicalize().ok().filter(|real| real != path);
             for path in [Some(path.to_owned()), real].into_iter().flatten() {
-                kept.push(Kept { path, what, instead: instead.to_owned() });
+                kept.push(ProtectedPath { path, what, instead: instead.to_owned() });
             }
         };
         keep(&self.data_dir, "the data directory", &reinit);
@@ -97,7 +97,7 @@ fn links(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// All guarded nodes, and the files that cannot be read.
-pub fn all(place: &Place) -> (Vec<Guarded>, Vec<PathBuf>) {
+pub fn all(place: &InstallRoot) -> (Vec<GuardedNode>, Vec<PathBuf>) {
     let (mut nodes, mut broken) = (Vec::new(), Vec::new());
     let Ok(entries) = fs::read_dir(place.nodes()) else { return (nodes, broken) };
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();

@@ -12,12 +12,12 @@ pub const TOOLS: [&str; 2] = ["rm", "mv"];
 
 /// The root directory of the installation: `/`, or another directory for packages and tests.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct InstallRoot {
     /// The root directory.
     pub root: PathBuf,
 }
 
-impl Place {
+impl InstallRoot {
     /// Takes `--root DIR` from the start or the end of the arguments.
     ///
     /// # Errors

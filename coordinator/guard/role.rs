@@ -11,8 +11,8 @@ use dcs::Moment;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
-use crate::node::{self, Guarded};
-use crate::paths::Place;
+use crate::node::{self, GuardedNode};
+use crate::paths::InstallRoot;
 
 /// Timeout for all daemons together.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -21,7 +21,7 @@ const LARGEST: usize = 16 << 10;
 
 /// The role that the daemon reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum ReportedRole {
     /// Postgres takes writes.
     Primary,
     /// Postgres is a replica.
@@ -30,7 +30,7 @@ pub enum Role {
     Unknown,
 }
 
-impl Role {
+impl ReportedRole {
     fn text(self) -> &'static str {
         match self {
             Self::Primary => "PRIMARY",
@@ -49,20 +49,20 @@ impl Role {
 }
 
 /// The roles of all guarded nodes.
-pub fn roles(place: &Place) -> Vec<(Guarded, Role)> {
+pub fn roles(place: &InstallRoot) -> Vec<(GuardedNode, ReportedRole)> {
     let (nodes, broken) = node::all(place);
     let until = Moment::now() + PATIENCE;
-    let mut found: Vec<(Guarded, Role)> = nodes
+    let mut found: Vec<(GuardedNode, ReportedRole)> = nodes
         .into_iter()
         .map(|node| {
-            let role = ask(&node, until).unwrap_or(Role::Unknown);
+            let role = ask(&node, until).unwrap_or(ReportedRole::Unknown);
             (node, role)
         })
         .collect();
     found.extend(broken.into_iter().map(|file| {
         let name = file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
         let nowhere = std::path::PathBuf::new();
-        let node = Guarded {
+        let node = GuardedNode {
             scope: String::new(),
             name,
             rest: String::new(),
@@ -71,16 +71,16 @@ pub fn roles(place: &Place) -> Vec<(Guarded, Role)> {
             data_dir: nowhere.clone(),
             quarantine: nowhere,
         };
-        (node, Role::Unknown)
+        (node, ReportedRole::Unknown)
     }));
     found
 }
 
 /// The text before the prompt. The bytes 1 and 2 mark characters without width for readline.
-pub fn prompt(place: &Place) -> String {
+pub fn prompt(place: &InstallRoot) -> String {
     let roles = roles(place);
     let one = roles.len() == 1;
-    let part = |(node, role): &(Guarded, Role)| {
+    let part = |(node, role): &(GuardedNode, ReportedRole)| {
         let name = if one { String::new() } else { format!(":{}", node.name) };
         format!("\u{1}\u{1b}[1;97;{}m\u{2}{}{name}\u{1}\u{1b}[0m\u{2} ", role.colour(), role.text())
     };
@@ -88,14 +88,14 @@ pub fn prompt(place: &Place) -> String {
 }
 
 /// The text that is shown at login.
-pub fn banner(place: &Place) -> String {
-    let line = |(node, role): &(Guarded, Role)| {
+pub fn banner(place: &InstallRoot) -> String {
+    let line = |(node, role): &(GuardedNode, ReportedRole)| {
         let say = match role {
-            Role::Primary => "takes every write of the cluster; what is here is irreplaceable",
-            Role::Replica => {
+            ReportedRole::Primary => "takes every write of the cluster; what is here is irreplaceable",
+            ReportedRole::Replica => {
                 "follows the primary; to replace its data by a new copy, run matriarchctl reinit, never rm"
             }
-            Role::Unknown => {
+            ReportedRole::Unknown => {
                 "its daemon does not say what it is: treat it as the PRIMARY, see matriarchctl list"
             }
         };
@@ -111,26 +111,26 @@ pub fn banner(place: &Place) -> String {
 }
 
 /// A connection whose reads and writes fail after the deadline.
-struct Timed {
+struct TimedStream {
     stream: TcpStream,
     until: Moment,
 }
 
-impl Timed {
+impl TimedStream {
     fn left(&self) -> io::Result<Option<Duration>> {
         let left = self.until.since(Moment::now());
         if left.is_zero() { Err(ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
     }
 }
 
-impl Read for Timed {
+impl Read for TimedStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(self.left()?)?;
         self.stream.read(buffer)
     }
 }
 
-impl Write for Timed {
+impl Write for TimedStream {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(self.left()?)?;
         self.stream.write(buffer)
@@ -142,10 +142,10 @@ impl Write for Timed {
 }
 
 /// Requests `GET /api/role`. `None` if the answer is not valid.
-fn ask(node: &Guarded, until: Moment) -> Option<Role> {
+fn ask(node: &GuardedNode, until: Moment) -> Option<ReportedRole> {
     let address = node.rest.to_socket_addrs().ok()?.next()?;
     let left = Some(until.since(Moment::now())).filter(|left| !left.is_zero())?;
-    let stream = Timed { stream: TcpStream::connect_timeout(&address, left).ok()?, until };
+    let stream = TimedStream { stream: TcpStream::connect_timeout(&address, left).ok()?, until };
     if !node.https {
         return understood(&exchange(stream)?, node);
     }
@@ -177,7 +177,7 @@ fn exchange(mut stream: impl Read + Write) -> Option<Vec<u8>> {
     }
 }
 
-fn understood(answer: &[u8], node: &Guarded) -> Option<Role> {
+fn understood(answer: &[u8], node: &GuardedNode) -> Option<ReportedRole> {
     let text = std::str::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
     if head.split(' ').nth(1) != Some("200") {
@@ -190,8 +190,8 @@ fn understood(answer: &[u8], node: &Guarded) -> Option<Role> {
         return None;
     }
     match said("role") {
-        Some("primary") => Some(Role::Primary),
-        Some("replica") => Some(Role::Replica),
+        Some("primary") => Some(ReportedRole::Primary),
+        Some("replica") => Some(ReportedRole::Replica),
         _ => None,
     }
 }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use rustix::fs::{Mode, OFlags, open};
 
 use crate::landlock::{FILE, FOLDER, Ruleset, usable};
-use crate::node::Guarded;
+use crate::node::GuardedNode;
 
 /// In this directory, each file is checked, because writing to a block device would bypass the file
 /// system.
@@ -28,7 +28,7 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
         bail!("matriarch shell needs the node's configuration: matriarch shell CONFIG [COMMAND...]");
     };
     usable().context("matriarch shell does not start")?;
-    let node = Guarded::of(Path::new(config))?;
+    let node = GuardedNode::of(Path::new(config))?;
     let kept = kept(&node)?;
     let rules = Ruleset::new().context("make a Landlock ruleset")?;
     grant(&rules, Path::new("/"), &kept).context("matriarch shell does not start")?;
@@ -44,7 +44,7 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     Err(program.env("MATRIARCH_SHELL", &node.name).exec()).context("start the shell")
 }
 
-fn login(node: &Guarded) -> Command {
+fn login(node: &GuardedNode) -> Command {
     let shell = PathBuf::from(std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into()));
     let name = shell.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     eprintln!(
@@ -59,7 +59,7 @@ fn login(node: &Guarded) -> Command {
 }
 
 /// The real paths to protect. If a path does not exist yet, it is built from its directory.
-fn kept(node: &Guarded) -> anyhow::Result<Vec<PathBuf>> {
+fn kept(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
     let mut real = Vec::new();
     for kept in node.kept() {
         match kept.path.canonicalize() {

@@ -7,9 +7,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use crate::node::{self, Kept};
+use crate::node::{self, ProtectedPath};
 use crate::path_match::{is_in, meanings, touches};
-use crate::paths::Place;
+use crate::paths::InstallRoot;
 
 /// Exit status of `rm` and `mv` on errors.
 const REFUSED: u8 = 1;
@@ -18,7 +18,7 @@ const ABSENT: u8 = 127;
 
 /// The parsed arguments.
 #[derive(Debug, Default)]
-struct Wish {
+struct ShimArgs {
     operands: Vec<OsString>,
     /// `mv -t DIR`.
     into: Option<OsString>,
@@ -27,7 +27,7 @@ struct Wish {
 }
 
 /// Refuses the operation, or replaces this process with the real tool.
-pub fn run(place: &Place, tool: &OsStr, given: &[OsString]) -> ExitCode {
+pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
     let (nodes, broken) = node::all(place);
     for file in broken {
         eprintln!(
@@ -35,7 +35,7 @@ pub fn run(place: &Place, tool: &OsStr, given: &[OsString]) -> ExitCode {
             file.display()
         );
     }
-    let kept: Vec<Kept> = nodes.iter().flat_map(node::Guarded::kept).collect();
+    let kept: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::kept).collect();
     let strict = std::env::var_os("POSIXLY_CORRECT").is_some();
     let wish = read(given, tool == "mv", strict);
     let refusal = if tool == "mv" { moved(&wish, &kept) } else { removed(&wish.operands, &kept) };
@@ -59,7 +59,7 @@ pub fn run(place: &Place, tool: &OsStr, given: &[OsString]) -> ExitCode {
     ExitCode::from(ABSENT - 1)
 }
 
-fn removed<'a>(operands: &[OsString], kept: &'a [Kept]) -> Option<(PathBuf, &'a Kept)> {
+fn removed<'a>(operands: &[OsString], kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
     for operand in operands {
         let means = meanings(Path::new(operand));
         let hit = kept.iter().find(|kept| means.iter().any(|path| touches(path, &kept.path)));
@@ -70,7 +70,7 @@ fn removed<'a>(operands: &[OsString], kept: &'a [Kept]) -> Option<(PathBuf, &'a 
     None
 }
 
-fn moved<'a>(wish: &Wish, kept: &'a [Kept]) -> Option<(PathBuf, &'a Kept)> {
+fn moved<'a>(wish: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
     let (sources, target) = match (&wish.into, wish.operands.split_last()) {
         (Some(into), _) => (wish.operands.as_slice(), into),
         (None, Some((last, rest))) => (rest, last),
@@ -99,8 +99,8 @@ fn moved<'a>(wish: &Wish, kept: &'a [Kept]) -> Option<(PathBuf, &'a Kept)> {
 }
 
 /// Separates options and operands like the GNU tools.
-fn read(given: &[OsString], moves: bool, strict: bool) -> Wish {
-    let mut wish = Wish::default();
+fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
+    let mut wish = ShimArgs::default();
     let mut words = given.iter();
     while let Some(word) = words.next() {
         let bytes = word.as_bytes();
@@ -145,7 +145,7 @@ fn read(given: &[OsString], moves: bool, strict: bool) -> Wish {
 }
 
 /// The path of the real tool.
-fn real(place: &Place, tool: &OsStr) -> Option<PathBuf> {
+fn real(place: &InstallRoot, tool: &OsStr) -> Option<PathBuf> {
     let own = place.bin().canonicalize().ok();
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     let elsewhere = |folder: &PathBuf| folder.canonicalize().ok() != own;

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use crate::install::is_ours;
-use crate::paths::{Place, TOOLS};
-use crate::role::{Role, roles};
+use crate::paths::{InstallRoot, TOOLS};
+use crate::role::{ReportedRole, roles};
 use crate::{landlock, node};
 
 /// Prints the status. The exit status is not 0 if a part is not active.
-pub fn show(place: &Place) -> ExitCode {
+pub fn show(place: &InstallRoot) -> ExitCode {
     let mut whole = true;
     let mut line = |layer: &str, holds: bool, say: &str| {
         whole &= holds;
@@ -42,9 +42,9 @@ pub fn show(place: &Place) -> ExitCode {
     }
     for (node, role) in roles(place) {
         let word = match role {
-            Role::Primary => "PRIMARY",
-            Role::Replica => "REPLICA",
-            Role::Unknown => "UNKNOWN (no usable answer from its daemon)",
+            ReportedRole::Primary => "PRIMARY",
+            ReportedRole::Replica => "REPLICA",
+            ReportedRole::Unknown => "UNKNOWN (no usable answer from its daemon)",
         };
         println!("\n{} of {} at {}: {word}", node.name, node.scope, node.rest);
         for kept in node.kept() {

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use dcs::{Epoch, Moment};
 use fencing::deadline::{Deadline, Now};
-use fencing::last_kill::Fired;
-use fencing::process_table::Home;
-use fencing::protocol::{LARGEST, Order, Report, Watch, Wish};
+use fencing::last_kill::LastKill;
+use fencing::process_table::DataDirIdentity;
+use fencing::protocol::{FencerCommand, FencerReport, LARGEST, WatchdogSettings, WatchdogState};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
     AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix,
@@ -29,12 +29,12 @@ const LONG: Duration = Duration::from_secs(20);
 
 /// A fake server: a shell named `postgres` with two children in their own sessions and a
 /// grandchild.
-struct Dummy {
+struct FakeServer {
     root: Child,
     dir: PathBuf,
 }
 
-impl Dummy {
+impl FakeServer {
     fn start(dir: &Path) -> Self {
         let (bin, data) = (dir.join("postgres"), dir.join("data"));
         fs::create_dir(&data).unwrap();
@@ -56,8 +56,8 @@ impl Dummy {
         dummy
     }
 
-    fn home(&self) -> Home {
-        Home::of(&self.dir, "postgres")
+    fn home(&self) -> DataDirIdentity {
+        DataDirIdentity::of(&self.dir, "postgres")
     }
 
     /// All processes that work in its directory.
@@ -70,7 +70,7 @@ impl Dummy {
     }
 }
 
-impl Drop for Dummy {
+impl Drop for FakeServer {
     fn drop(&mut self) {
         for pid in self.alive() {
             let _ = kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL);
@@ -80,14 +80,14 @@ impl Drop for Dummy {
 }
 
 /// A fencer, and the daemon's end of its socket.
-struct Fencer {
+struct FencerProcess {
     child: Child,
     socket: OwnedFd,
     folder: PathBuf,
     number: u64,
 }
 
-impl Fencer {
+impl FencerProcess {
     fn start(dir: &Path) -> Self {
         let folder = dir.join("fence");
         fs::create_dir(&folder).unwrap();
@@ -99,29 +99,29 @@ impl Fencer {
         fencer
     }
 
-    fn say(&self, order: &Order) {
+    fn say(&self, order: &FencerCommand) {
         send(&self.socket, &order.encode(), SendFlags::NOSIGNAL).unwrap();
     }
 
     fn extend(&mut self, deadline: Deadline) {
         self.number += 1;
-        self.say(&Order::Extend { number: self.number, deadline });
+        self.say(&FencerCommand::Extend { number: self.number, deadline });
     }
 
     /// Arms the fencer and waits for its report.
-    fn arm(&mut self, dummy: &Dummy, deadline: Deadline) -> Report {
+    fn arm(&mut self, dummy: &FakeServer, deadline: Deadline) -> FencerReport {
         self.number += 1;
         let number = self.number;
-        self.say(&Order::Arm { number, deadline, home: dummy.home() });
+        self.say(&FencerCommand::Arm { number, deadline, home: dummy.home() });
         self.hear_until(|report| report.number == number)
     }
 
     /// The next report. `None` if the fencer has ended.
-    fn hear(&self) -> Option<Report> {
+    fn hear(&self) -> Option<FencerReport> {
         hear(&self.socket)
     }
 
-    fn hear_until(&self, enough: impl Fn(&Report) -> bool) -> Report {
+    fn hear_until(&self, enough: impl Fn(&FencerReport) -> bool) -> FencerReport {
         loop {
             let report = self.hear().unwrap();
             if enough(&report) {
@@ -130,26 +130,26 @@ impl Fencer {
         }
     }
 
-    fn fired(&self) -> Option<Fired> {
+    fn fired(&self) -> Option<LastKill> {
         serde_json::from_slice(&fs::read(self.folder.join("fired")).ok()?).ok()
     }
 }
 
-impl Drop for Fencer {
+impl Drop for FencerProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-fn hear(socket: &OwnedFd) -> Option<Report> {
+fn hear(socket: &OwnedFd) -> Option<FencerReport> {
     let limit = Timespec { tv_sec: LONG.as_secs().cast_signed(), tv_nsec: 0 };
     let ready = poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&limit)).unwrap();
     assert!(ready > 0, "it says nothing");
     let mut buffer = [0; LARGEST];
     match recv(socket, &mut buffer, RecvFlags::empty()) {
         Ok((0, _)) | Err(_) => None,
-        Ok((said, _)) => Some(Report::decode(&buffer[..said]).unwrap()),
+        Ok((said, _)) => Some(FencerReport::decode(&buffer[..said]).unwrap()),
     }
 }
 
@@ -169,7 +169,7 @@ fn within(epoch: i64, span: Duration) -> Deadline {
 #[test]
 fn the_deadline_kills_everything_in_time_and_not_before() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let deadline = within(7, Duration::from_secs(3));
     let report = fencer.arm(&dummy, deadline);
     assert!(report.armed && report.epoch == Epoch(7) && report.until == deadline.boot);
@@ -192,9 +192,9 @@ fn nanos(nanos: u64) -> Duration {
 
 /// Signals to all processes of the user do not end the fencer, because all its threads block them.
 #[test]
-fn a_signal_to_end_does_not_end_it() {
+fn termination_signals_do_not_end_the_fencer() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.arm(&dummy, within(7, Duration::from_millis(700)));
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(Pid::from_child(&fencer.child), signal).unwrap();
@@ -206,7 +206,7 @@ fn a_signal_to_end_does_not_end_it() {
 #[test]
 fn later_deadlines_are_taken_and_older_ones_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let first = within(7, Duration::from_secs(5));
     fencer.arm(&dummy, first);
     let later = within(7, Duration::from_secs(60));
@@ -226,24 +226,24 @@ fn later_deadlines_are_taken_and_older_ones_refused() {
 #[test]
 fn a_bound_brings_the_deadline_forward_and_never_back() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.arm(&dummy, within(7, Duration::from_secs(60)));
     let bound = within(0, Duration::from_secs(30));
-    fencer.say(&Order::Bound { number: 2, deadline: bound });
+    fencer.say(&FencerCommand::Bound { number: 2, deadline: bound });
     let report = fencer.hear_until(|report| report.number == 2);
     assert_eq!((report.until, report.epoch), (bound.boot, Epoch(7)));
-    fencer.say(&Order::Bound { number: 3, deadline: within(9, Duration::from_secs(90)) });
+    fencer.say(&FencerCommand::Bound { number: 3, deadline: within(9, Duration::from_secs(90)) });
     assert_eq!(fencer.hear_until(|report| report.number == 3).until, bound.boot);
-    fencer.say(&Order::Bound { number: 4, deadline: within(0, Duration::from_millis(100)) });
+    fencer.say(&FencerCommand::Bound { number: 4, deadline: within(0, Duration::from_millis(100)) });
     fencer.hear_until(|report| report.kills == 1);
     assert!(dummy.alive().is_empty());
 }
 
 /// If the first clock of a host runs slow, the second one ends the deadline.
 #[test]
-fn the_clock_that_nobody_slews_ends_it_too() {
+fn the_raw_clock_also_triggers_the_deadline() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let (soon, far) = (within(7, Duration::from_millis(400)), within(7, Duration::from_secs(60)));
     fencer.arm(&dummy, Deadline { boot: far.boot, ..soon });
     fencer.hear_until(|report| report.kills == 1);
@@ -251,12 +251,12 @@ fn the_clock_that_nobody_slews_ends_it_too() {
 }
 
 #[test]
-fn disarmed_it_kills_nobody_and_ends_with_the_daemon() {
+fn a_disarmed_fencer_kills_nothing_and_ends_with_the_daemon() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let deadline = within(7, Duration::from_secs(5));
     fencer.arm(&dummy, deadline);
-    fencer.say(&Order::Disarm { number: 9 });
+    fencer.say(&FencerCommand::Disarm { number: 9 });
     assert!(!fencer.hear_until(|report| report.number == 9).armed);
     // A disarmed fencer accepts no deadline.
     fencer.extend(within(8, Duration::ZERO));
@@ -276,11 +276,11 @@ fn null() -> OwnedFd {
 #[test]
 fn without_a_daemon_the_last_deadline_stands() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.arm(&dummy, within(7, Duration::from_secs(6)));
     drop(std::mem::replace(&mut fencer.socket, null()));
     let stranger = knock(&fencer.folder);
-    send(&stranger, &Order::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
+    send(&stranger, &FencerCommand::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
     assert_eq!(hear(&stranger), None, "a wrong nonce ends the conversation");
     assert_eq!(dummy.alive().len(), 4);
     assert!(fencer.child.wait().unwrap().success());
@@ -302,19 +302,19 @@ fn knock(folder: &Path) -> OwnedFd {
 #[test]
 fn one_successor_takes_over() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let old = within(7, Duration::from_secs(15));
     fencer.arm(&dummy, old);
     wait("the door", || fencer.folder.join("socket").exists());
     let nonce: [u8; 16] = fs::read(fencer.folder.join("nonce")).unwrap().try_into().unwrap();
     let early = knock(&fencer.folder);
-    send(&early, &Order::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
+    send(&early, &FencerCommand::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
     fencer.extend(old);
     fencer.hear().unwrap();
     assert!(recv(&early, &mut [0; 64], RecvFlags::DONTWAIT).is_err(), "the daemon is still there");
     drop(early);
     fencer.socket = knock(&fencer.folder);
-    fencer.say(&Order::Claim(nonce));
+    fencer.say(&FencerCommand::Claim(nonce));
     let report = fencer.hear().unwrap();
     assert!(report.armed && report.number == 0, "{report:?}");
     assert_eq!((report.epoch, report.until), (Epoch(7), old.boot), "the old deadline stands");
@@ -327,7 +327,7 @@ fn one_successor_takes_over() {
 }
 
 /// Sends a message with the pidfd of a process.
-fn say_with(socket: &OwnedFd, order: &Order, handle: &OwnedFd) {
+fn say_with(socket: &OwnedFd, order: &FencerCommand, handle: &OwnedFd) {
     let handles = [handle.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -340,13 +340,13 @@ fn say_with(socket: &OwnedFd, order: &Order, handle: &OwnedFd) {
 #[test]
 fn a_postmaster_comes_by_its_handle() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (mut dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let pid = Pid::from_raw(dummy.root.id().cast_signed()).unwrap();
     let handle = pidfd_open(pid, PidfdFlags::empty()).unwrap();
     // This directory does not exist, so only the pidfd leads to the process.
-    let home = Home::known(b"no-such-server".to_vec(), "/nonexistent".into(), None);
+    let home = DataDirIdentity::known(b"no-such-server".to_vec(), "/nonexistent".into(), None);
     fencer.number += 1;
-    let order = Order::Arm { number: 1, deadline: within(7, Duration::from_millis(200)), home };
+    let order = FencerCommand::Arm { number: 1, deadline: within(7, Duration::from_millis(200)), home };
     say_with(&fencer.socket, &order, &handle);
     fencer.hear_until(|report| report.kills == 1);
     assert!(!dummy.root.wait().unwrap().success());
@@ -354,13 +354,13 @@ fn a_postmaster_comes_by_its_handle() {
 
 /// A named pipe instead of a watchdog device, as in Patroni's tests. The test reads what was
 /// written.
-struct Pipe {
+struct WatchdogPipe {
     path: PathBuf,
     end: fs::File,
     said: String,
 }
 
-impl Pipe {
+impl WatchdogPipe {
     fn make(dir: &Path) -> Self {
         let path = dir.join("watchdog");
         assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
@@ -370,8 +370,13 @@ impl Pipe {
         Self { path, end, said: String::new() }
     }
 
-    fn wish(&self, timeout: u16) -> Order {
-        Order::Watch(Some(Wish { device: self.path.clone(), testing: true, timeout, limit: timeout }))
+    fn wish(&self, timeout: u16) -> FencerCommand {
+        FencerCommand::Watch(Some(WatchdogSettings {
+            device: self.path.clone(),
+            testing: true,
+            timeout,
+            limit: timeout,
+        }))
     }
 
     /// Everything that was written to the pipe so far.
@@ -389,20 +394,23 @@ impl Pipe {
 #[test]
 fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pipe = Pipe::make(dir.path());
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let mut pipe = WatchdogPipe::make(dir.path());
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.say(&pipe.wish(30));
     fencer.arm(&dummy, within(7, Duration::from_secs(20)));
     assert_eq!(pipe.read(), "", "it would fire after the deadline");
 
     fencer.extend(within(7, Duration::from_secs(900)));
-    assert_eq!(fencer.hear_until(|report| report.watch != Watch::Off).watch, Watch::Active(30));
+    assert_eq!(
+        fencer.hear_until(|report| report.watch != WatchdogState::Off).watch,
+        WatchdogState::Active(30)
+    );
     wait("a ping", || pipe.read() == "Ctimeout=30\n1");
     fencer.extend(within(7, Duration::from_secs(901)));
     wait("a ping for the new deadline", || pipe.read() == "Ctimeout=30\n11");
     // The new timeout is used at once.
     fencer.say(&pipe.wish(40));
-    fencer.hear_until(|report| report.watch == Watch::Active(40));
+    fencer.hear_until(|report| report.watch == WatchdogState::Active(40));
     assert!(pipe.read().contains("Ctimeout=40\n"));
 
     let pid = Pid::from_raw(fencer.child.id().cast_signed()).unwrap();
@@ -415,8 +423,8 @@ fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
     wait("the ping afterwards", || pipe.read().len() > before.len());
 
     drop(dummy);
-    fencer.say(&Order::Disarm { number: 99 });
-    assert_eq!(fencer.hear_until(|report| report.watch == Watch::Off).number, 99);
+    fencer.say(&FencerCommand::Disarm { number: 99 });
+    assert_eq!(fencer.hear_until(|report| report.watch == WatchdogState::Off).number, 99);
     assert!(pipe.read().ends_with('V'), "{}", pipe.read());
     assert_eq!(pipe.read().matches('V').count(), 1);
 }
@@ -425,15 +433,15 @@ fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
 #[test]
 fn the_instance_ends_before_the_watchdog_fires() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pipe = Pipe::make(dir.path());
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let mut pipe = WatchdogPipe::make(dir.path());
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.say(&pipe.wish(1));
     let deadline = within(7, Duration::from_secs(3));
     fencer.arm(&dummy, deadline);
     // Without a new deadline, the fencer continues to ping as long as it is allowed to.
     let killed = fencer.hear_until(|report| report.kills == 1);
     assert!(nanos(killed.gone) < Duration::from_secs(2) && dummy.alive().is_empty());
-    let told = fencer.hear_until(|report| report.watch == Watch::Off);
+    let told = fencer.hear_until(|report| report.watch == WatchdogState::Off);
     assert!(!told.armed);
     let said = pipe.read().to_owned();
     // On a busy machine, the fencer may kill the instance before its first ping is due.
@@ -447,8 +455,8 @@ fn the_instance_ends_before_the_watchdog_fires() {
 #[test]
 fn the_watchdog_does_not_wait_for_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pipe = Pipe::make(dir.path());
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let mut pipe = WatchdogPipe::make(dir.path());
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     // Opening this pipe for writing blocks, because it has no reader.
     assert!(Command::new("mkfifo").arg(fencer.folder.join("fired")).status().unwrap().success());
     fencer.say(&pipe.wish(1));
@@ -462,8 +470,8 @@ fn the_watchdog_does_not_wait_for_the_disk() {
 #[test]
 fn the_watchdog_stays_while_something_may_serve_clients() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pipe = Pipe::make(dir.path());
-    let (mut dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let mut pipe = WatchdogPipe::make(dir.path());
+    let (mut dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     // A fake backend: it runs the server program in its own session.
     let backend = Command::new("setsid")
         .args([dir.path().join("postgres").as_os_str(), "-c".as_ref(), "echo; /bin/sleep 1000; :".as_ref()])
@@ -476,11 +484,11 @@ fn the_watchdog_stays_while_something_may_serve_clients() {
     fencer.arm(&dummy, within(7, Duration::from_secs(900)));
     let root =
         pidfd_open(Pid::from_raw(dummy.root.id().cast_signed()).unwrap(), PidfdFlags::empty()).unwrap();
-    say_with(&fencer.socket, &Order::Cover, &root);
-    fencer.hear_until(|report| report.watch == Watch::Active(30));
+    say_with(&fencer.socket, &FencerCommand::Cover, &root);
+    fencer.hear_until(|report| report.watch == WatchdogState::Active(30));
     dummy.root.kill().unwrap();
     dummy.root.wait().unwrap();
-    fencer.say(&Order::Disarm { number: 99 });
+    fencer.say(&FencerCommand::Disarm { number: 99 });
     fencer.hear_until(|report| report.number == 99);
     let before = pipe.read().to_owned();
     std::thread::park_timeout(Duration::from_millis(500));
@@ -489,24 +497,29 @@ fn the_watchdog_stays_while_something_may_serve_clients() {
         let _ = kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL);
     }
     backend.wait().unwrap();
-    fencer.hear_until(|report| report.watch == Watch::Off);
+    fencer.hear_until(|report| report.watch == WatchdogState::Off);
     wait("the end of the watch", || pipe.read().ends_with('V'));
 }
 
 /// The lease became shorter, but the device does not support a timeout that fits. The watchdog is
 /// closed and reported, and the instance continues.
 #[test]
-fn a_watchdog_that_refuses_a_shorter_timeout_ends_nobody() {
+fn a_watchdog_that_refuses_a_shorter_timeout_kills_no_server() {
     let dir = tempfile::tempdir().unwrap();
-    let mut pipe = Pipe::make(dir.path());
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let mut pipe = WatchdogPipe::make(dir.path());
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.say(&pipe.wish(3));
     fencer.arm(&dummy, within(7, Duration::from_secs(900)));
-    fencer.hear_until(|report| report.watch == Watch::Active(3));
+    fencer.hear_until(|report| report.watch == WatchdogState::Active(3));
     // The accepted timeout is longer than the limit.
-    fencer.say(&Order::Watch(Some(Wish { device: pipe.path.clone(), testing: true, timeout: 2, limit: 1 })));
-    let told = fencer.hear_until(|report| matches!(report.watch, Watch::TooLong(_)));
-    assert_eq!((told.watch, told.armed), (Watch::TooLong(2), true));
+    fencer.say(&FencerCommand::Watch(Some(WatchdogSettings {
+        device: pipe.path.clone(),
+        testing: true,
+        timeout: 2,
+        limit: 1,
+    })));
+    let told = fencer.hear_until(|report| matches!(report.watch, WatchdogState::TooLong(_)));
+    assert_eq!((told.watch, told.armed), (WatchdogState::TooLong(2), true));
     assert!(pipe.read().ends_with('V'), "{}", pipe.read());
     std::thread::park_timeout(Duration::from_secs(4));
     assert!(!dummy.alive().is_empty(), "the fencer ended a healthy instance");
@@ -517,14 +530,19 @@ fn a_watchdog_that_refuses_a_shorter_timeout_ends_nobody() {
 #[test]
 fn a_watchdog_that_cannot_be_opened_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    let (dummy, mut fencer) = (Dummy::start(dir.path()), Fencer::start(dir.path()));
+    let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     let device = dir.path().join("nothing");
-    fencer.say(&Order::Watch(Some(Wish { device: device.clone(), testing: false, timeout: 5, limit: 5 })));
+    fencer.say(&FencerCommand::Watch(Some(WatchdogSettings {
+        device: device.clone(),
+        testing: false,
+        timeout: 5,
+        limit: 5,
+    })));
     fencer.arm(&dummy, within(7, Duration::from_secs(900)));
-    let told = fencer.hear_until(|report| report.watch != Watch::Off);
-    assert_eq!((told.watch, told.armed), (Watch::Failed(libc::ENOENT), true));
+    let told = fencer.hear_until(|report| report.watch != WatchdogState::Off);
+    assert_eq!((told.watch, told.armed), (WatchdogState::Failed(libc::ENOENT), true));
     // A normal file does not support a timeout.
     fs::write(&device, "").unwrap();
-    let told = fencer.hear_until(|report| report.watch != Watch::Failed(libc::ENOENT));
-    assert_eq!(told.watch, Watch::Failed(libc::ENOTTY));
+    let told = fencer.hear_until(|report| report.watch != WatchdogState::Failed(libc::ENOENT));
+    assert_eq!(told.watch, WatchdogState::Failed(libc::ENOTTY));
 }

@@ -19,11 +19,11 @@ const BIN: &str = "usr/local/lib/matriarch/guard/bin";
 
 /// A host with the guard installed in a root directory. The node has a quarantine, a tablespace,
 /// and WAL in another directory.
-struct Host {
+struct GuardedHost {
     dir: tempfile::TempDir,
 }
 
-impl Host {
+impl GuardedHost {
     fn new(rest: SocketAddr) -> Self {
         let host = Self { dir: tempfile::tempdir().unwrap() };
         for folder in
@@ -102,8 +102,8 @@ fn nobody() -> SocketAddr {
 }
 
 #[test]
-fn what_reaches_the_data_is_refused() {
-    let host = Host::new(nobody());
+fn commands_that_touch_the_data_directory_are_refused() {
+    let host = GuardedHost::new(nobody());
     host.install();
     symlink(host.path("db"), host.path("other/way")).unwrap();
     let lines = [
@@ -145,8 +145,8 @@ fn what_reaches_the_data_is_refused() {
 }
 
 #[test]
-fn all_else_is_the_real_tool() {
-    let host = Host::new(nobody());
+fn other_commands_run_the_real_tool() {
+    let host = GuardedHost::new(nobody());
     host.install();
     symlink(host.path("db/pg"), host.path("other/link")).unwrap();
     let lines = [
@@ -166,7 +166,7 @@ fn all_else_is_the_real_tool() {
 }
 
 #[test]
-fn the_prompt_tells_the_daemons_word_or_unknown() {
+fn the_prompt_shows_the_reported_role_or_unknown() {
     let says = |role: &str, name: &str| {
         let body = format!("{{\"role\":\"{role}\",\"name\":\"{name}\",\"scope\":\"orders\"}}");
         shown(daemon(body))
@@ -218,7 +218,7 @@ fn the_prompt_asks_over_tls_too() {
     let dir = tempfile::tempdir().unwrap();
     let body = r#"{"role":"primary","name":"n1","scope":"orders"}"#.to_owned();
     let (address, certfile) = tls_daemon(dir.path(), body);
-    let host = Host::new(address);
+    let host = GuardedHost::new(address);
     let config = fs::read_to_string(host.path("node.yml")).unwrap();
     let tls = format!("restapi: {{certfile: '{}', ", certfile.display());
     fs::write(host.path("node.yml"), config.replace("restapi: {", &tls)).unwrap();
@@ -240,14 +240,14 @@ fn a_hung_daemon_hangs_no_prompt() {
 }
 
 fn shown(rest: SocketAddr) -> String {
-    let host = Host::new(rest);
+    let host = GuardedHost::new(rest);
     host.install();
     String::from_utf8(host.guard(&["prompt"]).stdout).unwrap()
 }
 
 #[test]
 fn installed_twice_is_installed_once_and_removed_is_gone() {
-    let host = Host::new(nobody());
+    let host = GuardedHost::new(nobody());
     host.install();
     let before = listing(&host.path("root"));
     host.install();
@@ -259,8 +259,8 @@ fn installed_twice_is_installed_once_and_removed_is_gone() {
 }
 
 #[test]
-fn what_is_not_ours_is_left_alone() {
-    let host = Host::new(nobody());
+fn foreign_files_are_left_alone() {
+    let host = GuardedHost::new(nobody());
     let foreign = host.path("root").join(BIN).join("mv");
     fs::create_dir_all(foreign.parent().unwrap()).unwrap();
     fs::write(&foreign, "somebody's").unwrap();
@@ -286,7 +286,7 @@ fn listing(below: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn in_the_shell_the_kernel_refuses() {
-    let host = Host::new(nobody());
+    let host = GuardedHost::new(nobody());
     let config = host.path("node.yml");
     let run = |line: &str| {
         let mut command = Command::new(GUARD);

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use dcs::{Epoch, Moment};
 use fencing::deadline::{Deadline, Now};
-use fencing::process_table::Home;
-use fencing::protocol::{Filter, FirewallState, LARGEST, Order, Report};
+use fencing::process_table::DataDirIdentity;
+use fencing::protocol::{FencerCommand, FencerReport, FirewallPort, FirewallState, LARGEST};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,9 +25,9 @@ const LONG: Duration = Duration::from_secs(20);
 const PORT: u16 = 5432;
 
 /// A network namespace. It exists as long as its process.
-struct Host(Child);
+struct NamespaceHost(Child);
 
-impl Host {
+impl NamespaceHost {
     fn make() -> Self {
         let host = Self(Command::new("unshare").args(["-n", "sleep", "600"]).spawn().unwrap());
         let own = fs::read_link("/proc/self/ns/net").unwrap();
@@ -87,7 +87,7 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for NamespaceHost {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -95,41 +95,46 @@ impl Drop for Host {
 }
 
 /// A fencer in the namespace, and the daemon's end of its socket.
-struct Fencer {
+struct NamespaceFencer {
     child: Child,
     socket: OwnedFd,
 }
 
-impl Fencer {
-    fn start(host: &Host, folder: &Path) -> Self {
+impl NamespaceFencer {
+    fn start(host: &NamespaceHost, folder: &Path) -> Self {
         let pair =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
         let mut command = host.command(env!("CARGO_BIN_EXE_matriarch-fencer"));
         let child = command.current_dir(folder).stdin(pair.1).spawn().unwrap();
         let fencer = Self { child, socket: pair.0 };
         let table = "matriarch/demo/n1".to_owned();
-        fencer.say(&Order::Firewall(Filter { wanted: true, table, port: PORT, addresses: Vec::new() }));
+        fencer.say(&FencerCommand::Firewall(FirewallPort {
+            wanted: true,
+            table,
+            port: PORT,
+            addresses: Vec::new(),
+        }));
         fencer.hear_until(|report| report.firewall == FirewallState::Usable);
         fencer
     }
 
-    fn say(&self, order: &Order) {
+    fn say(&self, order: &FencerCommand) {
         send(&self.socket, &order.encode(), SendFlags::NOSIGNAL).unwrap();
     }
 
     fn arm(&self, deadline: Deadline) {
-        let home = Home::known(b"nobody".to_vec(), "/nonexistent".into(), None);
-        self.say(&Order::Arm { number: 1, deadline, home });
+        let home = DataDirIdentity::known(b"nobody".to_vec(), "/nonexistent".into(), None);
+        self.say(&FencerCommand::Arm { number: 1, deadline, home });
         self.hear_until(|report| report.firewall == FirewallState::Active);
     }
 
-    fn hear_until(&self, enough: impl Fn(&Report) -> bool) {
+    fn hear_until(&self, enough: impl Fn(&FencerReport) -> bool) {
         let mut buffer = [0; LARGEST];
         loop {
             let limit = Timespec { tv_sec: LONG.as_secs().cast_signed(), tv_nsec: 0 };
             assert!(poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&limit)).unwrap() > 0);
             let (said, _) = recv(&self.socket, &mut buffer, RecvFlags::empty()).unwrap();
-            if enough(&Report::decode(&buffer[..said]).unwrap()) {
+            if enough(&FencerReport::decode(&buffer[..said]).unwrap()) {
                 return;
             }
         }
@@ -140,7 +145,7 @@ impl Fencer {
     }
 }
 
-impl Drop for Fencer {
+impl Drop for NamespaceFencer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -165,8 +170,8 @@ fn the_kernel_closes_the_port_of_a_frozen_fencer() {
     if !is_root() {
         return;
     }
-    let (host, folder) = (Host::make(), tempfile::tempdir().unwrap());
-    let fencer = Fencer::start(&host, folder.path());
+    let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
+    let fencer = NamespaceFencer::start(&host, folder.path());
     let (listener, other) = (host.listen(PORT), host.listen(PORT + 1));
     let [mut client, mut server] = host.session(&listener);
     let [mut idle, _other_end] = host.session(&listener);
@@ -210,8 +215,8 @@ fn each_renewal_keeps_the_port_open() {
     if !is_root() {
         return;
     }
-    let (host, folder) = (Host::make(), tempfile::tempdir().unwrap());
-    let fencer = Fencer::start(&host, folder.path());
+    let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
+    let fencer = NamespaceFencer::start(&host, folder.path());
     let listener = host.listen(PORT);
     let [mut client, mut server] = host.session(&listener);
     let span = Duration::from_secs(3);
@@ -220,7 +225,7 @@ fn each_renewal_keeps_the_port_open() {
     let mut number = 1;
     while Moment::now() < end {
         number += 1;
-        fencer.say(&Order::Extend { number, deadline: within(span) });
+        fencer.say(&FencerCommand::Extend { number, deadline: within(span) });
         fencer.hear_until(|report| report.number == number);
         if number == 3 {
             host.run(&["nft", "flush", "ruleset"]);
@@ -230,7 +235,7 @@ fn each_renewal_keeps_the_port_open() {
         std::thread::park_timeout(Duration::from_millis(200));
     }
     assert!(host.run(&["nft", "list", "ruleset"]).contains("elements = { 5432 timeout"));
-    fencer.say(&Order::Disarm { number: 999 });
+    fencer.say(&FencerCommand::Disarm { number: 999 });
     fencer.hear_until(|report| report.firewall == FirewallState::Usable);
     assert_eq!(host.run(&["nft", "list", "ruleset"]), "");
 }
@@ -242,8 +247,8 @@ fn the_next_fencer_removes_old_rules() {
     if !is_root() {
         return;
     }
-    let (host, folder) = (Host::make(), tempfile::tempdir().unwrap());
-    let killed = Fencer::start(&host, folder.path());
+    let (host, folder) = (NamespaceHost::make(), tempfile::tempdir().unwrap());
+    let killed = NamespaceFencer::start(&host, folder.path());
     let deadline = within(Duration::from_millis(1500));
     killed.arm(deadline);
     drop(killed);
@@ -252,9 +257,9 @@ fn the_next_fencer_removes_old_rules() {
         std::thread::park_timeout(Moment::now().until(deadline.boot));
     }
     assert!(host.connect(PORT).is_err());
-    let next = Fencer::start(&host, folder.path());
+    let next = NamespaceFencer::start(&host, folder.path());
     assert!(host.connect(PORT).is_err(), "the old server may still take writes");
-    next.say(&Order::Disarm { number: 1 });
+    next.say(&FencerCommand::Disarm { number: 1 });
     let end = Moment::now() + LONG;
     while host.connect(PORT).is_err() {
         assert!(Moment::now() < end, "the old rules stay");

@@ -5,13 +5,13 @@ use config::NodeName;
 
 /// The keys of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keys {
+pub struct ClusterKeys {
     base: String,
 }
 
 /// A record of the cluster, by its path below the base path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum RecordKey {
     /// `leader`: the name of the leader, under its lease.
     Leader,
     /// `members/<name>`: the state of a member, written by itself under its lease.
@@ -58,7 +58,7 @@ pub enum Place {
     Repositories,
 }
 
-impl Keys {
+impl ClusterKeys {
     /// The keys of cluster `scope` in `namespace`: `/namespace/scope`. Repeated slashes become one.
     #[must_use]
     pub fn new(namespace: &str, scope: &str) -> Self {
@@ -86,56 +86,56 @@ impl Keys {
 
     /// Returns the full key of a record.
     #[must_use]
-    pub fn path(&self, place: &Place) -> String {
+    pub fn path(&self, place: &RecordKey) -> String {
         let base = &self.base;
         match place {
-            Place::Member(name) => format!("{base}/members/{name}"),
-            Place::Leader => format!("{base}/leader"),
-            Place::Initialize => format!("{base}/initialize"),
-            Place::Config => format!("{base}/config"),
-            Place::Status => format!("{base}/status"),
-            Place::History => format!("{base}/history"),
-            Place::Failover => format!("{base}/failover"),
-            Place::Sync => format!("{base}/sync"),
-            Place::Failsafe => format!("{base}/failsafe"),
-            Place::OptimeLeader => format!("{base}/optime/leader"),
-            Place::Bootstrap => format!("{base}/matriarch/bootstrap"),
-            Place::Epoch => format!("{base}/matriarch/epoch"),
-            Place::Claim => format!("{base}/matriarch/claim"),
-            Place::Voters => format!("{base}/matriarch/voters"),
-            Place::Unprotected => format!("{base}/matriarch/unprotected"),
-            Place::Secret => format!("{base}/matriarch/secret"),
-            Place::Repositories => format!("{base}/matriarch/repositories"),
-            Place::Audit(name) => format!("{base}/matriarch/audit/{name}"),
-            Place::Turn => format!("{base}/matriarch/turn"),
+            RecordKey::Member(name) => format!("{base}/members/{name}"),
+            RecordKey::Leader => format!("{base}/leader"),
+            RecordKey::Initialize => format!("{base}/initialize"),
+            RecordKey::Config => format!("{base}/config"),
+            RecordKey::Status => format!("{base}/status"),
+            RecordKey::History => format!("{base}/history"),
+            RecordKey::Failover => format!("{base}/failover"),
+            RecordKey::Sync => format!("{base}/sync"),
+            RecordKey::Failsafe => format!("{base}/failsafe"),
+            RecordKey::OptimeLeader => format!("{base}/optime/leader"),
+            RecordKey::Bootstrap => format!("{base}/matriarch/bootstrap"),
+            RecordKey::Epoch => format!("{base}/matriarch/epoch"),
+            RecordKey::Claim => format!("{base}/matriarch/claim"),
+            RecordKey::Voters => format!("{base}/matriarch/voters"),
+            RecordKey::Unprotected => format!("{base}/matriarch/unprotected"),
+            RecordKey::Secret => format!("{base}/matriarch/secret"),
+            RecordKey::Repositories => format!("{base}/matriarch/repositories"),
+            RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
+            RecordKey::Turn => format!("{base}/matriarch/turn"),
         }
     }
 
     /// Returns the record that `path` belongs to; `None` if the key is unknown.
     #[must_use]
-    pub fn place(&self, path: &str) -> Option<Place> {
+    pub fn place(&self, path: &str) -> Option<RecordKey> {
         let rest = path.strip_prefix(self.base.as_str())?.strip_prefix('/')?;
         Some(match rest {
-            "leader" => Place::Leader,
-            "initialize" => Place::Initialize,
-            "config" => Place::Config,
-            "status" => Place::Status,
-            "history" => Place::History,
-            "failover" => Place::Failover,
-            "sync" => Place::Sync,
-            "failsafe" => Place::Failsafe,
-            "optime/leader" => Place::OptimeLeader,
-            "matriarch/bootstrap" => Place::Bootstrap,
-            "matriarch/epoch" => Place::Epoch,
-            "matriarch/claim" => Place::Claim,
-            "matriarch/voters" => Place::Voters,
-            "matriarch/turn" => Place::Turn,
-            "matriarch/unprotected" => Place::Unprotected,
-            "matriarch/secret" => Place::Secret,
-            "matriarch/repositories" => Place::Repositories,
+            "leader" => RecordKey::Leader,
+            "initialize" => RecordKey::Initialize,
+            "config" => RecordKey::Config,
+            "status" => RecordKey::Status,
+            "history" => RecordKey::History,
+            "failover" => RecordKey::Failover,
+            "sync" => RecordKey::Sync,
+            "failsafe" => RecordKey::Failsafe,
+            "optime/leader" => RecordKey::OptimeLeader,
+            "matriarch/bootstrap" => RecordKey::Bootstrap,
+            "matriarch/epoch" => RecordKey::Epoch,
+            "matriarch/claim" => RecordKey::Claim,
+            "matriarch/voters" => RecordKey::Voters,
+            "matriarch/turn" => RecordKey::Turn,
+            "matriarch/unprotected" => RecordKey::Unprotected,
+            "matriarch/secret" => RecordKey::Secret,
+            "matriarch/repositories" => RecordKey::Repositories,
             other => match other.strip_prefix("matriarch/audit/") {
-                Some(name) => Place::Audit(NodeName::new(name).ok()?),
-                None => Place::Member(NodeName::new(other.strip_prefix("members/")?).ok()?),
+                Some(name) => RecordKey::Audit(NodeName::new(name).ok()?),
+                None => RecordKey::Member(NodeName::new(other.strip_prefix("members/")?).ok()?),
             },
         })
     }
@@ -154,36 +154,36 @@ mod tests {
     #[test]
     fn slashes_collapse() {
         // P001, P002
-        assert_eq!(Keys::new("service", "batman").base(), "/service/batman");
-        assert_eq!(Keys::new("/service/", "batman").base(), "/service/batman");
-        assert_eq!(Keys::new("/x//", "batman").path(&Place::Leader), "/x/batman/leader");
-        assert_eq!(Keys::new("a//b", "c").prefix(), "/a/b/c/");
-        assert_eq!(Keys::new("", "c").prefix(), "/c/");
+        assert_eq!(ClusterKeys::new("service", "batman").base(), "/service/batman");
+        assert_eq!(ClusterKeys::new("/service/", "batman").base(), "/service/batman");
+        assert_eq!(ClusterKeys::new("/x//", "batman").path(&RecordKey::Leader), "/x/batman/leader");
+        assert_eq!(ClusterKeys::new("a//b", "c").prefix(), "/a/b/c/");
+        assert_eq!(ClusterKeys::new("", "c").prefix(), "/c/");
     }
 
     #[test]
     fn every_place_is_found_again() {
-        let keys = Keys::new("service", "batman");
+        let keys = ClusterKeys::new("service", "batman");
         for place in [
-            Place::Leader,
-            Place::Member(name("node1")),
-            Place::Initialize,
-            Place::Config,
-            Place::Status,
-            Place::History,
-            Place::Failover,
-            Place::Sync,
-            Place::Failsafe,
-            Place::OptimeLeader,
-            Place::Bootstrap,
-            Place::Epoch,
-            Place::Claim,
-            Place::Voters,
-            Place::Audit(name("node1")),
-            Place::Turn,
-            Place::Unprotected,
-            Place::Secret,
-            Place::Repositories,
+            RecordKey::Leader,
+            RecordKey::Member(name("node1")),
+            RecordKey::Initialize,
+            RecordKey::Config,
+            RecordKey::Status,
+            RecordKey::History,
+            RecordKey::Failover,
+            RecordKey::Sync,
+            RecordKey::Failsafe,
+            RecordKey::OptimeLeader,
+            RecordKey::Bootstrap,
+            RecordKey::Epoch,
+            RecordKey::Claim,
+            RecordKey::Voters,
+            RecordKey::Audit(name("node1")),
+            RecordKey::Turn,
+            RecordKey::Unprotected,
+            RecordKey::Secret,
+            RecordKey::Repositories,
         ] {
             assert_eq!(keys.place(&keys.path(&place)), Some(place));
         }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn foreign_keys_have_no_place() {
         // P035
-        let keys = Keys::new("service", "batman");
+        let keys = ClusterKeys::new("service", "batman");
         for path in [
             "/service/batman/foo",
             "/service/batman2/leader",
@@ -210,7 +210,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_path_panics(path in ".*", namespace in ".*", scope in ".*") {
-            let keys = Keys::new(&namespace, &scope);
+            let keys = ClusterKeys::new(&namespace, &scope);
             let _ = keys.place(&path);
             prop_assert!(!keys.base().contains("//"));
         }

@@ -9,25 +9,25 @@ use std::time::Duration;
 use config::NodeName;
 
 use crate::cluster::Dcs;
-use crate::keys::Place;
-use crate::records::{Epoch, Revision, Status};
-use crate::store::{Condition, Patience, Record, Store as _, StoreError, Txn, Write};
+use crate::keys::RecordKey;
+use crate::records::{Epoch, Revision, StatusRecord};
+use crate::store::{Condition, Record, Store as _, StoreError, Timeouts, Txn, Write};
 use crate::{Moment, json};
 
 /// A lease in the store for our member record and the leader key. It expires unless it is renewed.
 /// Clones share the lease.
 #[derive(Debug, Clone)]
-pub struct Session(Arc<Lease>);
+pub struct StoreSession(Arc<SessionLease>);
 
 #[derive(Debug)]
-struct Lease {
+struct SessionLease {
     id: i64,
     ttl: Duration,
     /// When the last renewal that succeeded was sent.
     renewed: AtomicU64,
 }
 
-impl Session {
+impl StoreSession {
     /// The store's id of the lease.
     #[must_use]
     pub fn lease(&self) -> i64 {
@@ -53,7 +53,7 @@ impl Session {
         (self.0.ttl / 10).max(Duration::from_millis(200))
     }
 
-    /// Pause after a renewal that succeeded at the first attempt: twice [`Session::pace`].
+    /// Pause after a renewal that succeeded at the first attempt: twice [`StoreSession::pace`].
     #[must_use]
     pub fn calm(&self) -> Duration {
         self.pace() * 2
@@ -95,7 +95,7 @@ impl Leadership {
 
     /// True if the key is attached to this session's lease. If not, call [`Dcs::adopt`].
     #[must_use]
-    pub fn is_under(&self, session: &Session) -> bool {
+    pub fn is_under(&self, session: &StoreSession) -> bool {
         self.lease == session.lease()
     }
 
@@ -111,7 +111,7 @@ impl Leadership {
 
 /// Result of [`Dcs::adopt`].
 #[derive(Debug)]
-pub enum Adopt {
+pub enum AdoptResult {
     /// The key is attached to the new session and keeps its epoch. Authority counts from this
     /// moment.
     Won(Leadership, Moment),
@@ -123,7 +123,7 @@ pub enum Adopt {
 
 /// Proof that we held the leader key at some time after `sent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Proof {
+pub struct LeaseProof {
     /// The moment before the request was sent. A proof does not renew the lease, so it does not
     /// extend authority.
     pub sent: Moment,
@@ -160,28 +160,28 @@ impl Dcs {
     ///
     /// # Errors
     /// Never [`StoreError::Unknown`]: if the answer is lost, the new lease expires unused.
-    pub async fn open_session(&self, ttl: Duration) -> Result<Session, StoreError> {
+    pub async fn open_session(&self, ttl: Duration) -> Result<StoreSession, StoreError> {
         let sent = Moment::now();
         let grant = self.backend().open_lease(ttl, self.patience()).await?;
         self.touch(sent);
         let renewed = AtomicU64::new(sent.0);
-        Ok(Session(Arc::new(Lease { id: grant.lease, ttl: grant.ttl.min(ttl), renewed })))
+        Ok(StoreSession(Arc::new(SessionLease { id: grant.lease, ttl: grant.ttl.min(ttl), renewed })))
     }
 
-    /// Renews a session: one attempt of at most [`Session::pace`]. Returns the moment before it was
+    /// Renews a session: one attempt of at most [`StoreSession::pace`]. Returns the moment before it was
     /// sent.
     ///
     /// # Errors
     /// [`StoreError::LeaseGone`] if the lease has expired. Any other error leaves the lease
     /// unchanged.
-    pub async fn renew_session(&self, session: &Session) -> Result<Moment, StoreError> {
-        self.renew_within(session, Patience::once(session.pace())).await
+    pub async fn renew_session(&self, session: &StoreSession) -> Result<Moment, StoreError> {
+        self.renew_within(session, Timeouts::once(session.pace())).await
     }
 
     pub(crate) async fn renew_within(
         &self,
-        session: &Session,
-        patience: Patience,
+        session: &StoreSession,
+        patience: Timeouts,
     ) -> Result<Moment, StoreError> {
         let sent = Moment::now();
         self.backend().keep_lease(session.lease(), patience).await?;
@@ -194,7 +194,7 @@ impl Dcs {
     ///
     /// # Errors
     /// Any error: the lease then expires after its ttl.
-    pub async fn close_session(&self, session: Session) -> Result<(), StoreError> {
+    pub async fn close_session(&self, session: StoreSession) -> Result<(), StoreError> {
         self.backend().close_lease(session.lease(), self.patience()).await
     }
 
@@ -205,17 +205,17 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::LeaseGone`] if the session expired: open a new one.
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
-    pub async fn adopt(&self, me: &NodeName, session: &Session) -> Result<Adopt, StoreError> {
+    pub async fn adopt(&self, me: &NodeName, session: &StoreSession) -> Result<AdoptResult, StoreError> {
         let sent = self.renew_within(session, self.patience()).await?;
-        let key = self.path(&Place::Leader);
+        let key = self.path(&RecordKey::Leader);
         let mut found = self.commit(&Txn { read: Some(key.clone()), ..Txn::default() }).await?.record;
         loop {
-            let Some(record) = found else { return Ok(Adopt::Vacant) };
+            let Some(record) = found else { return Ok(AdoptResult::Vacant) };
             if let Some(won) = leadership(me, session, &record) {
-                return Ok(Adopt::Won(won, sent));
+                return Ok(AdoptResult::Won(won, sent));
             }
             if record.value != me.as_str() {
-                return Ok(Adopt::HeldBy(json::leader(&record).name));
+                return Ok(AdoptResult::HeldBy(json::leader(&record).name));
             }
             let txn = Txn {
                 when: vec![
@@ -225,7 +225,7 @@ impl Dcs {
                 then: vec![put_leader(&key, me, session)],
                 read: Some(key.clone()),
             };
-            found = self.commit_surely(&txn).await?.record;
+            found = self.commit_until_known(&txn).await?.record;
         }
     }
 
@@ -234,33 +234,37 @@ impl Dcs {
     ///
     /// # Errors
     /// [`RenewError::Lost`] if it is not.
-    pub async fn prove(&self, leadership: &Leadership) -> Result<Proof, RenewError> {
+    pub async fn prove(&self, leadership: &Leadership) -> Result<LeaseProof, RenewError> {
         self.prove_within(leadership, self.patience()).await
     }
 
-    async fn prove_within(&self, leadership: &Leadership, patience: Patience) -> Result<Proof, RenewError> {
+    async fn prove_within(
+        &self,
+        leadership: &Leadership,
+        patience: Timeouts,
+    ) -> Result<LeaseProof, RenewError> {
         let sent = Moment::now();
-        let key = self.path(&Place::Leader);
+        let key = self.path(&RecordKey::Leader);
         // The read makes the transaction linearizable. Without it, an etcd member answers from its
         // own, possibly old, state.
         let txn = Txn { when: leadership.conditions(&key), then: Vec::new(), read: Some(key) };
         let answer = self.commit_within(&txn, patience).await?;
         if answer.held {
-            return Ok(Proof { sent });
+            return Ok(LeaseProof { sent });
         }
         Err(RenewError::Lost { holder: answer.record.map(|record| json::leader(&record).name) })
     }
 
     /// Renews the session and proves that we hold the leader key, in parallel. Each is one attempt
-    /// of [`Session::pace`]. Returns the moment before both were sent: authority counts from it.
+    /// of [`StoreSession::pace`]. Returns the moment before both were sent: authority counts from it.
     ///
     /// # Errors
     /// [`RenewError::Lost`] and [`RenewError::LeaseGone`] end authority now. After
     /// [`RenewError::Store`], authority continues until its deadline.
-    pub async fn renew(&self, session: &Session, leadership: &Leadership) -> Result<Moment, RenewError> {
+    pub async fn renew(&self, session: &StoreSession, leadership: &Leadership) -> Result<Moment, RenewError> {
         // Boxed, because the two futures are large.
         let renewal = Box::pin(self.renew_session(session));
-        let proof = Box::pin(self.prove_within(leadership, Patience::once(session.pace())));
+        let proof = Box::pin(self.prove_within(leadership, Timeouts::once(session.pace())));
         let (renewal, proof) = tokio::join!(biased; renewal, proof);
         both(renewal, proof)
     }
@@ -282,23 +286,26 @@ impl Dcs {
     /// As [`Dcs::release`].
     pub async fn write_status_and_release(
         &self,
-        status: &Status,
+        status: &StatusRecord,
         leadership: Leadership,
     ) -> Result<bool, StoreError> {
         let value = json::status_text(status);
-        self.release_with(leadership, vec![Write::Put { key: self.path(&Place::Status), value, lease: 0 }])
-            .await
+        self.release_with(
+            leadership,
+            vec![Write::Put { key: self.path(&RecordKey::Status), value, lease: 0 }],
+        )
+        .await
     }
 
     // Takes the leadership by value, so that it cannot be renewed after the release.
     #[allow(clippy::needless_pass_by_value)]
     async fn release_with(&self, leadership: Leadership, mut then: Vec<Write>) -> Result<bool, StoreError> {
-        let key = self.path(&Place::Leader);
+        let key = self.path(&RecordKey::Leader);
         then.push(Write::Delete(key.clone()));
         // This leader has stopped, so the next one needs no votes against it. A key that another node
         // may have written for us proves less.
         if leadership.revision().0 == leadership.epoch().0 {
-            then.push(Write::Delete(self.path(&Place::Voters)));
+            then.push(Write::Delete(self.path(&RecordKey::Voters)));
         }
         let txn = Txn {
             when: vec![
@@ -312,14 +319,17 @@ impl Dcs {
         if let Err(StoreError::Unknown(_)) = &first {
             // Our name and epoch can never return to the key. If the condition fails now, the key
             // was already released or expired.
-            return self.commit_surely(&txn).await.map(|_| true);
+            return self.commit_until_known(&txn).await.map(|_| true);
         }
         first.map(|done| done.held)
     }
 }
 
 /// Combines the answers to a renewal and to its proof.
-fn both(renewal: Result<Moment, StoreError>, proof: Result<Proof, RenewError>) -> Result<Moment, RenewError> {
+fn both(
+    renewal: Result<Moment, StoreError>,
+    proof: Result<LeaseProof, RenewError>,
+) -> Result<Moment, RenewError> {
     match (renewal, proof) {
         // The key ends with its lease. If it is still there, try again: some versions of etcd do not find a
         // lease while their leader is behind. This does not extend authority.
@@ -335,12 +345,12 @@ fn both(renewal: Result<Moment, StoreError>, proof: Result<Proof, RenewError>) -
     }
 }
 
-pub(crate) fn put_leader(key: &str, me: &NodeName, session: &Session) -> Write {
+pub(crate) fn put_leader(key: &str, me: &NodeName, session: &StoreSession) -> Write {
     Write::Put { key: key.to_owned(), value: me.to_string(), lease: session.lease() }
 }
 
 /// Returns the leadership if the leader key has our name and our lease.
-pub(crate) fn leadership(me: &NodeName, session: &Session, record: &Record) -> Option<Leadership> {
+pub(crate) fn leadership(me: &NodeName, session: &StoreSession, record: &Record) -> Option<Leadership> {
     let ours = record.value == me.as_str() && record.lease == session.lease();
     ours.then(|| Leadership {
         me: me.clone(),
@@ -359,7 +369,7 @@ mod tests {
     /// after a renewal. Each attempt runs into its timeout.
     fn attempts(ttl: u64) -> usize {
         let ttl = Duration::from_secs(ttl);
-        let session = Session(Arc::new(Lease { id: 1, ttl, renewed: AtomicU64::new(0) }));
+        let session = StoreSession(Arc::new(SessionLease { id: 1, ttl, renewed: AtomicU64::new(0) }));
         let soft = crate::authority(ttl, Moment(0), ETCD_CLOCK).soft;
         let end = |number: u32| Moment(0) + session.calm() + session.pace() * number;
         (1..).take_while(|number| end(*number) <= soft).count()
@@ -372,7 +382,7 @@ mod tests {
 
     #[test]
     fn a_lease_is_gone_only_without_its_key() {
-        let (proof, lost) = (Proof { sent: Moment(5) }, RenewError::Lost { holder: None });
+        let (proof, lost) = (LeaseProof { sent: Moment(5) }, RenewError::Lost { holder: None });
         assert!(matches!(both(Ok(Moment(7)), Ok(proof)), Ok(Moment(5))));
         assert!(matches!(both(Err(StoreError::LeaseGone), Ok(proof)), Err(RenewError::Store(_))));
         assert!(matches!(both(Err(StoreError::LeaseGone), Err(lost)), Err(RenewError::LeaseGone)));

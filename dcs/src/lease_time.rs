@@ -14,7 +14,7 @@ pub const ETCD_CLOCK: u64 = 100_000;
 
 /// Until when the leader may take writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Authority {
+pub struct WriteAuthority {
     /// From this moment, the leader stops Postgres cleanly.
     pub soft: Moment,
     /// From this moment, no commit may be acknowledged: Postgres is killed if it still runs.
@@ -38,14 +38,14 @@ pub struct Authority {
 ///                     2 s   1.818   0.200    1.618    1.318
 /// ```
 #[must_use]
-pub fn authority(ttl: Duration, sent: Moment, store_clock: u64) -> Authority {
+pub fn authority(ttl: Duration, sent: Moment, store_clock: u64) -> WriteAuthority {
     let nanos = ttl.as_nanos();
     let most = nanos * u128::from(1_000_000 - OUR_CLOCK) / u128::from(1_000_000 + store_clock);
     let most = Duration::from_nanos(u64::try_from(most).unwrap_or(u64::MAX));
     let guard = (ttl / 17).clamp(Duration::from_millis(200), Duration::from_millis(500));
     let hard = most.saturating_sub(guard);
     let stop = (ttl * 3 / 20).clamp(Duration::from_millis(200), Duration::from_millis(1500));
-    Authority { soft: sent + hard.saturating_sub(stop), hard: sent + hard }
+    WriteAuthority { soft: sent + hard.saturating_sub(stop), hard: sent + hard }
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
         /// Even if the store's clock is 10 % fast and the host's clock 200 ppm slow, the leader
         /// stops first.
         #[test]
-        fn the_holder_stops_before_the_store_gives_away(ttl in 0u64..100_000, sent in 0u64..u64::MAX / 4) {
+        fn the_leader_stops_before_its_lease_ends_in_the_store(ttl in 0u64..100_000, sent in 0u64..u64::MAX / 4) {
             let got = authority(Duration::from_millis(ttl), Moment(sent), ETCD_CLOCK);
             let real_end_of_holder = got.hard.since(Moment(sent)).as_nanos() * 1_000_000 / 999_800;
             let real_end_of_key = u128::from(ttl) * 1_000_000 * 10 / 11;

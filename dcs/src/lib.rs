@@ -16,22 +16,24 @@ mod store;
 pub mod tls;
 
 pub use client_network::client_network;
-pub use cluster::acquire::{Acquire, Claim};
+pub use cluster::acquire::{AcquireResult, TimelineClaim};
 pub use cluster::backup::{Dump, DumpError};
-pub use cluster::watched_view::Seen;
-pub use cluster::{Dcs, Guarded};
-pub use keys::{Keys, Place};
-pub use lease::{Adopt, Leadership, Proof, RenewError, Session};
-pub use lease_time::{Authority, ETCD_CLOCK, authority};
+pub use cluster::watched_view::WatchedView;
+pub use cluster::{Dcs, GuardedWrite};
+pub use keys::{ClusterKeys, RecordKey};
+pub use lease::{AdoptResult, Leadership, LeaseProof, RenewError, StoreSession};
+pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, spoken};
 pub use records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Member, Revision, Status, SyncState,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Member, Revision, StatusRecord, SyncState,
     Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;
-pub use store::faulty::{Fault, Faults, On, WatchFault};
-pub use store::memory::{Flaw, MemoryStore};
-pub use store::raft::{BareKey, BareStore, Embedded, MemberAct, MemberChange, RAFT_CLOCK, StoreMember};
+pub use store::faulty::{FaultQueue, RequestFault, RequestKind, WatchFault};
+pub use store::memory::{MemoryStore, StoreFlaw};
+pub use store::raft::{
+    EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, RawKey, RawStore, StoreMember,
+};

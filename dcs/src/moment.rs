@@ -21,7 +21,7 @@ impl Moment {
     /// Reads `CLOCK_MONOTONIC_RAW`, which NTP does not adjust, plus the time in suspend. Accurate
     /// to a millisecond. Do not compare the result with [`Moment::now`].
     #[must_use]
-    pub(crate) fn unslewed() -> Self {
+    pub(crate) fn monotonic_raw() -> Self {
         use rustix::time::ClockId::{Boottime, Monotonic, MonotonicRaw};
         let read = |clock| {
             let time = rustix::time::clock_gettime(clock);

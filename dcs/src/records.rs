@@ -55,7 +55,7 @@ pub struct ClusterView {
     /// All members that have published a record.
     pub members: BTreeMap<NodeName, Member>,
     /// The leader's last published position and slots.
-    pub status: Status,
+    pub status: StatusRecord,
     /// A requested switchover or failover.
     pub failover: Option<Versioned<Failover>>,
     /// The synchronous standbys.
@@ -246,7 +246,7 @@ impl Member {
     /// True if both records are equal in the fields that other members use for decisions. WAL
     /// positions are ignored.
     #[must_use]
-    pub fn tells_like(&self, other: &Self) -> bool {
+    pub fn equal_for_other_members(&self, other: &Self) -> bool {
         (&self.state, &self.role, self.timeline, self.checkpoint_pending)
             == (&other.state, &other.role, other.timeline, other.checkpoint_pending)
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
@@ -255,7 +255,7 @@ impl Member {
 
 /// The `status` key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Status {
+pub struct StatusRecord {
     /// The leader's last published WAL position.
     pub optime: Option<Lsn>,
     /// Slot name → position.

@@ -35,7 +35,7 @@ pub fn is_of_first_version(refused: &Error) -> bool {
 
 /// Checks the certificates of servers.
 #[derive(Debug)]
-pub struct Servers {
+pub struct ServerVerifier {
     /// Checks the chain and the name. If `None`, every certificate is accepted.
     pub chain: Option<Arc<WebPkiServerVerifier>>,
     /// The certificates of the trusted file.
@@ -46,7 +46,7 @@ pub struct Servers {
     pub provider: Arc<CryptoProvider>,
 }
 
-impl Servers {
+impl ServerVerifier {
     /// Accepts the signature of an X.509 version 1 certificate if certificates are not checked.
     fn believe(
         &self,
@@ -61,7 +61,7 @@ impl Servers {
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -116,14 +116,14 @@ impl ServerCertVerifier for Servers {
 
 /// Checks the certificates of clients.
 #[derive(Debug)]
-pub struct Clients {
+pub struct ClientVerifier {
     /// Checks the chain.
     pub chain: Arc<dyn ClientCertVerifier>,
     /// The certificates of the trusted file.
     pub trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.chain.offer_client_auth()
     }

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use crate::ground::{Ground, Kind, name, won, written};
-use dcs::{Acquire, Claim, Dcs, Dump, DumpError, Epoch, MemoryStore, Place, RenewError, SystemId};
+use crate::store_fixture::{BackendKind, StoreFixture, name, won, written};
+use dcs::{
+    AcquireResult, Dcs, Dump, DumpError, Epoch, MemoryStore, RecordKey, RenewError, SystemId, TimelineClaim,
+};
 use serde_json::json;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -15,16 +17,16 @@ async fn furnished(dcs: &Dcs) {
     written(|| async { dcs.put_config(&json!({"ttl": 10})).await }).await;
 }
 
-async fn acquired(ground: &Ground, me: &str) -> Acquire {
-    let dcs = ground.node().await;
+async fn acquired(fixture: &StoreFixture, me: &str) -> AcquireResult {
+    let dcs = fixture.node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let view = dcs.load().await.unwrap();
-    let claim = Claim { after: view.claimed, timeline: dcs::Timeline(view.claim.0 + 1) };
+    let claim = TimelineClaim { after: view.claimed, timeline: dcs::Timeline(view.claim.0 + 1) };
     dcs.acquire(&name(me), &session, claim).await.unwrap()
 }
 
 /// Moves a paused cluster to another store and back. No node can lead in the store that it left.
-async fn there_and_back(from: &Ground, to: &Ground) {
+async fn there_and_back(from: &StoreFixture, to: &StoreFixture) {
     let (old, new) = (from.node().await, to.node().await);
     furnished(&old).await;
     let session = old.open_session(TTL).await.unwrap();
@@ -36,23 +38,25 @@ async fn there_and_back(from: &Ground, to: &Ground) {
     let dump = old.dump_and_close("raft").await.unwrap();
     assert!(old.load().await.unwrap().is_closed());
     assert!(matches!(old.prove(&lead).await, Err(RenewError::Lost { .. })));
-    assert!(matches!(acquired(from, "n2").await, Acquire::HeldBy(_)));
+    assert!(matches!(acquired(from, "n2").await, AcquireResult::HeldBy(_)));
     // The end of the session does not open the store. The backup can be made again.
     old.close_session(session).await.unwrap();
-    assert!(matches!(acquired(from, "n2").await, Acquire::HeldBy(_)));
+    assert!(matches!(acquired(from, "n2").await, AcquireResult::HeldBy(_)));
     assert_eq!(old.dump_and_close("raft").await.unwrap().records, dump.records);
 
     assert_eq!(new.restore(&dump).await.unwrap(), dump.records.len());
     let view = new.load().await.unwrap();
     assert_eq!((view.initialize.system_id(), view.is_closed()), (Some(SYSTEM), false));
-    assert!(matches!(acquired(to, "n1").await, Acquire::Won(..)));
+    assert!(matches!(acquired(to, "n1").await, AcquireResult::Won(..)));
     assert!(matches!(new.restore(&dump).await, Err(DumpError::Led(who)) if who == "n1"));
 
     // The old store opens only for records that are not older than its own.
     let back = new.dump_and_close("etcd3").await.unwrap();
     assert!(back.timeline > dump.timeline);
     assert_eq!(old.restore(&back).await.unwrap(), back.records.len());
-    let Acquire::Won(last, _) = acquired(from, "n2").await else { panic!("the old store is open again") };
+    let AcquireResult::Won(last, _) = acquired(from, "n2").await else {
+        panic!("the old store is open again")
+    };
     assert!(old.release(last).await.unwrap());
     assert!(matches!(old.restore(&dump).await, Err(DumpError::Older { .. })));
     assert!(new.load().await.unwrap().is_closed());
@@ -60,8 +64,8 @@ async fn there_and_back(from: &Ground, to: &Ground) {
 
 /// A backup is restored only into its own cluster, and only if it is not older than the last
 /// leader.
-async fn backups(ground: Ground) {
-    let dcs = ground.node().await;
+async fn backups(fixture: StoreFixture) {
+    let dcs = fixture.node().await;
     furnished(&dcs).await;
     let session = dcs.open_session(TTL).await.unwrap();
     let lead = won(&dcs, &name("n1"), &session).await;
@@ -73,22 +77,22 @@ async fn backups(ground: Ground) {
 
     // The epoch is the same, so the backup is accepted. Later changes of the records are lost.
     written(|| async { dcs.put_config(&json!({"ttl": 99})).await }).await;
-    ground.put(&Place::Sync, "{}").await;
+    fixture.put(&RecordKey::Sync, "{}").await;
     assert_eq!(dcs.restore(&dump).await.unwrap(), 3);
     let view = dcs.load().await.unwrap();
     assert_eq!((view.config.unwrap().value, view.sync), (json!({"ttl": 10}), None));
 
     // The epoch is higher than in the backup, so the backup is refused.
-    let Acquire::Won(later, _) = acquired(&ground, "n2").await else { panic!("the lead is free") };
+    let AcquireResult::Won(later, _) = acquired(&fixture, "n2").await else { panic!("the lead is free") };
     let epoch = later.epoch();
     assert!(dcs.release(later).await.unwrap());
     let refused = dcs.restore(&dump).await.unwrap_err();
     assert!(matches!(&refused, DumpError::Older { .. }), "{refused}");
 
     // Backups of another cluster or name, and damaged files, are refused.
-    ground.put(&Place::Initialize, "7710145069470500064").await;
+    fixture.put(&RecordKey::Initialize, "7710145069470500064").await;
     assert!(matches!(dcs.restore(&dump).await, Err(DumpError::OtherCluster { .. })));
-    let elsewhere = Ground::new(ground.store.clone()).node().await;
+    let elsewhere = StoreFixture::new(fixture.store.clone()).node().await;
     assert!(matches!(elsewhere.restore(&dump).await, Err(DumpError::OtherName { .. })));
     let damaged = dump.text().replace("ttl", "tll");
     assert!(matches!(Dump::read(&damaged), Err(DumpError::Damaged { .. })));
@@ -97,27 +101,27 @@ async fn backups(ground: Ground) {
     // If the store lost all data, epochs after the restore are higher than all epochs before.
     dcs.remove_cluster().await.unwrap();
     assert_eq!(dcs.restore(&dump).await.unwrap(), 3);
-    let Acquire::Won(newer, _) = acquired(&ground, "n3").await else { panic!("the lead is free") };
+    let AcquireResult::Won(newer, _) = acquired(&fixture, "n3").await else { panic!("the lead is free") };
     assert!(newer.epoch() > epoch && newer.epoch() > Epoch(dump.epoch));
 }
 
-async fn all(from: Kind, to: Kind) {
-    let from = Ground::new(from);
-    let to = Ground { store: to, keys: from.keys.clone() };
+async fn all(from: BackendKind, to: BackendKind) {
+    let from = StoreFixture::new(from);
+    let to = StoreFixture { store: to, keys: from.keys.clone() };
     there_and_back(&from, &to).await;
-    backups(Ground::new(from.store)).await;
+    backups(StoreFixture::new(from.store)).await;
 }
 
 #[tokio::test]
 async fn between_stores_in_memory() {
-    all(Kind::Memory(MemoryStore::new()), Kind::Memory(MemoryStore::new())).await;
+    all(BackendKind::Memory(MemoryStore::new()), BackendKind::Memory(MemoryStore::new())).await;
 }
 
 #[tokio::test]
 async fn between_etcd_and_the_embedded_store() {
-    let (_server, config) = crate::ground::servers::one();
-    let members = crate::ground::members::Members::started(1);
-    all(Kind::Etcd(config.clone()), Kind::Raft(members.all())).await;
-    all(Kind::Raft(members.all()), Kind::Etcd(config.clone())).await;
-    all(Kind::RaftClient(members.client(), members.get(0).clone()), Kind::Etcd(config)).await;
+    let (_server, config) = crate::store_fixture::servers::one();
+    let members = crate::store_fixture::members::RaftMembers::started(1);
+    all(BackendKind::Etcd(config.clone()), BackendKind::Raft(members.all())).await;
+    all(BackendKind::Raft(members.all()), BackendKind::Etcd(config.clone())).await;
+    all(BackendKind::RaftClient(members.client(), members.get(0).clone()), BackendKind::Etcd(config)).await;
 }

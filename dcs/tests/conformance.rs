@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ground::{Follower, Ground, Kind, name, renew, until, view, won, written};
+use crate::store_fixture::{BackendKind, Follower, StoreFixture, name, renew, until, view, won, written};
 use dcs::{
-    Acquire, Adopt, Claim, Epoch, Failover, Fault, Flaw, Guarded, HistoryRow, Initialize, Leader, Lsn,
-    Member, MemoryStore, Moment, On, Place, RenewError, Revision, Seen, Status, StoreError, SyncState,
-    SystemId, Timeline, WatchFault,
+    AcquireResult, AdoptResult, Epoch, Failover, GuardedWrite, HistoryRow, Initialize, Leader, Lsn, Member,
+    MemoryStore, Moment, RecordKey, RenewError, RequestFault, RequestKind, Revision, StatusRecord,
+    StoreError, StoreFlaw, SyncState, SystemId, Timeline, TimelineClaim, WatchFault, WatchedView,
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -28,18 +28,19 @@ fn member(state: &str) -> Member {
 
 /// P004: if several nodes try to acquire the leader key at once, exactly one wins, and all see the
 /// same winner.
-async fn one_of_many_wins(ground: Ground) {
+async fn one_of_many_wins(fixture: StoreFixture) {
     let mut racers = JoinSet::new();
     for racer in 0..8 {
-        let dcs = ground.node().await;
+        let dcs = fixture.node().await;
         racers.spawn(async move {
             let me = name(&format!("n{racer}"));
             let session = dcs.open_session(TTL).await.unwrap();
-            let claim = Claim { after: dcs.load().await.unwrap().claimed, ..Claim::default() };
+            let claim =
+                TimelineClaim { after: dcs.load().await.unwrap().claimed, ..TimelineClaim::default() };
             match dcs.acquire(&me, &session, claim).await.unwrap() {
-                Acquire::Won(..) => (true, me),
-                Acquire::HeldBy(holder) => (false, holder),
-                Acquire::Late => panic!("nobody has led before"),
+                AcquireResult::Won(..) => (true, me),
+                AcquireResult::HeldBy(holder) => (false, holder),
+                AcquireResult::Late => panic!("nobody has led before"),
             }
         });
     }
@@ -48,13 +49,13 @@ async fn one_of_many_wins(ground: Ground) {
     assert_eq!(winners.len(), 1, "{results:?}");
     let winner = winners[0].1.clone();
     assert!(results.iter().all(|(_, holder)| *holder == winner), "{results:?}");
-    assert_eq!(ground.node().await.load().await.unwrap().leader.unwrap().name, winner);
+    assert_eq!(fixture.node().await.load().await.unwrap().leader.unwrap().name, winner);
 }
 
 /// The key of a leader with a valid lease is removed only if it and the sync record are as they were
 /// seen. The old leader can then change neither of them, and the next one has a higher epoch.
-async fn a_leader_is_removed_as_it_was_seen(ground: Ground) {
-    let (old, next, me, you) = (ground.node().await, ground.node().await, name("n1"), name("n2"));
+async fn a_leader_is_removed_as_it_was_seen(fixture: StoreFixture) {
+    let (old, next, me, you) = (fixture.node().await, fixture.node().await, name("n1"), name("n2"));
     let session = old.open_session(TTL).await.unwrap();
     let leadership = won(&old, &me, &session).await;
     let record = |standby: &str| SyncState {
@@ -62,11 +63,13 @@ async fn a_leader_is_removed_as_it_was_seen(ground: Ground) {
         standbys: [standby.to_owned()].into(),
         ..SyncState::default()
     };
-    let Guarded::Written(first) = old.write_sync(&record("n2"), None).await.unwrap() else { panic!("new") };
+    let GuardedWrite::Written(first) = old.write_sync(&record("n2"), None).await.unwrap() else {
+        panic!("new")
+    };
     let before = next.load().await.unwrap();
     let (key, seen) = (before.leader.unwrap(), before.sync.unwrap());
     let changed = old.write_sync(&record("n3"), Some(first)).await.unwrap();
-    let Guarded::Written(second) = changed else { panic!("no other node writes") };
+    let GuardedWrite::Written(second) = changed else { panic!("no other node writes") };
     assert!(!next.remove_leader(&key, &seen).await.unwrap(), "the sync record has changed");
     let now = next.load().await.unwrap().sync.unwrap();
     let other = Leader { revision: Revision(key.revision.0 - 1), ..key.clone() };
@@ -75,7 +78,7 @@ async fn a_leader_is_removed_as_it_was_seen(ground: Ground) {
     let after = next.load().await.unwrap();
     assert_eq!((after.leader, after.sync.unwrap().value), (None, now.value));
     let late = old.write_sync(&record("n2"), Some(second)).await.unwrap();
-    assert!(matches!(late, Guarded::Refused(_)), "the old leader wrote the sync record again");
+    assert!(matches!(late, GuardedWrite::Refused(_)), "the old leader wrote the sync record again");
     let others = next.open_session(TTL).await.unwrap();
     assert!(won(&next, &you, &others).await.epoch() > leadership.epoch());
     assert!(matches!(old.prove(&leadership).await, Err(RenewError::Lost { .. })));
@@ -83,22 +86,22 @@ async fn a_leader_is_removed_as_it_was_seen(ground: Ground) {
 
 /// F05: a node whose view is older than the last claim cannot become leader. It could choose a
 /// timeline number that is already used.
-async fn a_late_view_takes_no_lead(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn a_late_view_takes_no_lead(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let seen = dcs.load().await.unwrap().claimed;
-    let claim = |after, timeline| Claim { after, timeline: Timeline(timeline) };
-    let Acquire::Won(first, _) = dcs.acquire(&me, &session, claim(seen, 2)).await.unwrap() else {
+    let claim = |after, timeline| TimelineClaim { after, timeline: Timeline(timeline) };
+    let AcquireResult::Won(first, _) = dcs.acquire(&me, &session, claim(seen, 2)).await.unwrap() else {
         panic!("nobody has led before")
     };
     assert!(dcs.release(first).await.unwrap());
-    let (other, you) = (ground.node().await, name("n2"));
+    let (other, you) = (fixture.node().await, name("n2"));
     let others = other.open_session(TTL).await.unwrap();
-    assert!(matches!(other.acquire(&you, &others, claim(seen, 2)).await.unwrap(), Acquire::Late));
+    assert!(matches!(other.acquire(&you, &others, claim(seen, 2)).await.unwrap(), AcquireResult::Late));
     let view = other.load().await.unwrap();
     assert_eq!((view.leader, view.claim), (None, Timeline(2)));
     let again = other.acquire(&you, &others, claim(view.claimed, 3)).await.unwrap();
-    let Acquire::Won(second, _) = again else { panic!("nobody has led since") };
+    let AcquireResult::Won(second, _) = again else { panic!("nobody has led since") };
     assert_eq!(other.load().await.unwrap().claim, Timeline(3));
     // The leader claims a second timeline. Its epoch does not change.
     let (epoch, after) = (second.epoch(), other.load().await.unwrap().claimed);
@@ -107,15 +110,15 @@ async fn a_late_view_takes_no_lead(ground: Ground) {
     let view = other.load().await.unwrap();
     assert_eq!((view.claim, view.epoch, view.epoch()), (Timeline(4), Some(epoch), epoch));
     // After the leader key is deleted, the old leader cannot claim a timeline.
-    ground.delete(&Place::Leader).await;
+    fixture.delete(&RecordKey::Leader).await;
     assert!(!other.claim(&second, claim(view.claimed, 5)).await.unwrap());
     assert_eq!(other.load().await.unwrap().claim, Timeline(4));
 }
 
 /// P003, P005: the leader key contains the node's name and is bound to its lease. A renewal writes
 /// nothing.
-async fn renewing_writes_nothing(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn renewing_writes_nothing(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
     let before = dcs.load().await.unwrap();
@@ -135,12 +138,12 @@ async fn renewing_writes_nothing(ground: Ground) {
 
 /// F77, P009: revoking a lease deletes its leader key and member key. The leader learns it at the
 /// next renewal.
-async fn a_revoked_lease_ends_the_epoch(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn a_revoked_lease_ends_the_epoch(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     written(|| async { dcs.write_member(&me, &member("running"), &session).await }).await;
     let leadership = won(&dcs, &me, &session).await;
-    ground.revoke(&session).await;
+    fixture.revoke(&session).await;
     let end = Moment::now() + TTL * 3;
     let renewed = loop {
         match dcs.renew(&session, &leadership).await {
@@ -155,18 +158,18 @@ async fn a_revoked_lease_ends_the_epoch(ground: Ground) {
     assert!(view.leader.is_none() && view.members.is_empty());
     let refused = dcs.write_member(&me, &member("running"), &session).await;
     assert_eq!(refused, Err(StoreError::LeaseGone));
-    let claim = Claim { after: view.claimed, ..Claim::default() };
+    let claim = TimelineClaim { after: view.claimed, ..TimelineClaim::default() };
     assert_eq!(dcs.acquire(&me, &session, claim).await.unwrap_err(), StoreError::LeaseGone);
 }
 
 /// F78: the leader key is deleted while the lease is valid. The keepalive succeeds, but `prove`
 /// must fail.
-async fn a_deleted_key_ends_the_epoch(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn a_deleted_key_ends_the_epoch(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
     dcs.prove(&leadership).await.unwrap();
-    ground.delete(&Place::Leader).await;
+    fixture.delete(&RecordKey::Leader).await;
     dcs.renew_session(&session).await.unwrap();
     assert!(matches!(dcs.prove(&leadership).await, Err(RenewError::Lost { holder: None })));
     assert!(matches!(dcs.renew(&session, &leadership).await, Err(RenewError::Lost { .. })));
@@ -180,16 +183,19 @@ async fn a_deleted_key_ends_the_epoch(ground: Ground) {
 
 /// F79: another client overwrites the leader key. Leadership depends on the key's lease, so even
 /// our own name in the key is no proof.
-async fn an_overwritten_key_ends_the_epoch(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn an_overwritten_key_ends_the_epoch(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
     for garbage in ["n2", "n1", "", "a/b\u{7}"] {
-        ground.put(&Place::Leader, garbage).await;
+        fixture.put(&RecordKey::Leader, garbage).await;
         let lost = dcs.prove(&leadership).await;
         assert!(matches!(lost, Err(RenewError::Lost { holder: Some(_) })), "{garbage:?}: {lost:?}");
         assert!(
-            matches!(dcs.acquire(&me, &session, Claim::default()).await.unwrap(), Acquire::HeldBy(_)),
+            matches!(
+                dcs.acquire(&me, &session, TimelineClaim::default()).await.unwrap(),
+                AcquireResult::HeldBy(_)
+            ),
             "{garbage:?}"
         );
         let leader = dcs.load().await.unwrap().leader.unwrap();
@@ -198,26 +204,26 @@ async fn an_overwritten_key_ends_the_epoch(ground: Ground) {
 }
 
 /// P007: a node can release only a leader key that it still holds.
-async fn release_is_guarded(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn release_is_guarded(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
-    ground.put(&Place::Leader, "n2").await;
+    fixture.put(&RecordKey::Leader, "n2").await;
     assert!(!dcs.release(leadership).await.unwrap());
     assert_eq!(dcs.load().await.unwrap().leader.unwrap().name, name("n2"));
 
-    ground.delete(&Place::Leader).await;
+    fixture.delete(&RecordKey::Leader).await;
     let leadership = won(&dcs, &me, &session).await;
-    ground.put(&Place::Leader, "n2").await;
-    let status = Status { optime: Some(Lsn(77)), ..Status::default() };
+    fixture.put(&RecordKey::Leader, "n2").await;
+    let status = StatusRecord { optime: Some(Lsn(77)), ..StatusRecord::default() };
     assert!(!dcs.write_status_and_release(&status, leadership).await.unwrap());
     let seen = dcs.load().await.unwrap();
     assert_eq!((seen.leader.unwrap().name, seen.status.optime), (name("n2"), None));
 
     // An old leadership of this node cannot release the key of its newer one.
-    ground.delete(&Place::Leader).await;
+    fixture.delete(&RecordKey::Leader).await;
     let first = won(&dcs, &me, &session).await;
-    ground.delete(&Place::Leader).await;
+    fixture.delete(&RecordKey::Leader).await;
     let second = won(&dcs, &me, &session).await;
     assert!(!dcs.release(first).await.unwrap());
     dcs.prove(&second).await.unwrap();
@@ -227,8 +233,8 @@ async fn release_is_guarded(ground: Ground) {
 }
 
 /// P009: without renewal, the leader key and the member key expire together, not before the ttl.
-async fn expiry_removes_leader_and_member_together(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn expiry_removes_leader_and_member_together(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let mut follower = Follower::new(&dcs);
     let ttl = Duration::from_secs(5);
     let session = dcs.open_session(ttl).await.unwrap();
@@ -245,92 +251,94 @@ async fn expiry_removes_leader_and_member_together(ground: Ground) {
 
 /// P006, P045: after a restart, a node moves its leader key to its new session. Epoch and value
 /// stay the same.
-async fn the_key_moves_to_a_new_session(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn the_key_moves_to_a_new_session(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let old = dcs.open_session(TTL).await.unwrap();
     let first = won(&dcs, &me, &old).await;
     // The daemon restarts: it has a new connection and a new lease with another ttl.
-    let dcs = ground.node().await;
+    let dcs = fixture.node().await;
     let new = dcs.open_session(Duration::from_secs(14)).await.unwrap();
     assert_eq!(new.ttl(), Duration::from_secs(14));
     assert!(!first.is_under(&new));
     assert!(
-        matches!(dcs.acquire(&me, &new, Claim::default()).await.unwrap(), Acquire::HeldBy(holder) if holder == me)
+        matches!(dcs.acquire(&me, &new, TimelineClaim::default()).await.unwrap(), AcquireResult::HeldBy(holder) if holder == me)
     );
-    let Adopt::Won(second, _) = dcs.adopt(&me, &new).await.unwrap() else { panic!("not adopted") };
+    let AdoptResult::Won(second, _) = dcs.adopt(&me, &new).await.unwrap() else { panic!("not adopted") };
     assert_eq!(second.epoch(), first.epoch());
     assert!(second.is_under(&new));
     assert!(matches!(dcs.prove(&first).await, Err(RenewError::Lost { .. })));
     dcs.close_session(old).await.unwrap();
     dcs.prove(&second).await.unwrap();
     // Adopting a key that this session already holds changes nothing.
-    let Adopt::Won(third, _) = dcs.adopt(&me, &new).await.unwrap() else { panic!("not adopted") };
+    let AdoptResult::Won(third, _) = dcs.adopt(&me, &new).await.unwrap() else { panic!("not adopted") };
     assert_eq!(third.revision(), second.revision());
 
     let other = dcs.adopt(&name("n2"), &new).await.unwrap();
-    assert!(matches!(other, Adopt::HeldBy(holder) if holder == me));
+    assert!(matches!(other, AdoptResult::HeldBy(holder) if holder == me));
     dcs.release(third).await.unwrap();
-    assert!(matches!(dcs.adopt(&me, &new).await.unwrap(), Adopt::Vacant));
+    assert!(matches!(dcs.adopt(&me, &new).await.unwrap(), AdoptResult::Vacant));
 }
 
 /// F02: the reply to the winning transaction is lost. The client must find out that it won.
-async fn a_lost_answer_is_resolved(ground: Ground) {
-    let ((dcs, faults), me) = (ground.faulty().await, name("n1"));
+async fn a_lost_answer_is_resolved(fixture: StoreFixture) {
+    let ((dcs, faults), me) = (fixture.faulty().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
-    faults.plant(On::Write, Fault::LoseReply);
+    faults.plant(RequestKind::Write, RequestFault::LoseReply);
     let leadership = won(&dcs, &me, &session).await;
     assert_eq!(faults.waiting(), 0);
     dcs.prove(&leadership).await.unwrap();
 
     // If the request itself is lost, the client sends it again.
-    faults.plant(On::Write, Fault::LoseReply);
+    faults.plant(RequestKind::Write, RequestFault::LoseReply);
     assert!(dcs.release(leadership).await.unwrap());
-    faults.plant(On::Write, Fault::LoseRequest);
+    faults.plant(RequestKind::Write, RequestFault::LoseRequest);
     let leadership = won(&dcs, &me, &session).await;
 
     // A node that did not win must not take the other node's key for its own.
-    let (other, other_faults) = ground.faulty().await;
+    let (other, other_faults) = fixture.faulty().await;
     let other_session = other.open_session(TTL).await.unwrap();
-    other_faults.plant(On::Write, Fault::LoseReply);
-    let held = other.acquire(&name("n2"), &other_session, Claim::default()).await.unwrap();
-    assert!(matches!(held, Acquire::HeldBy(holder) if holder == me));
+    other_faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    let held = other.acquire(&name("n2"), &other_session, TimelineClaim::default()).await.unwrap();
+    assert!(matches!(held, AcquireResult::HeldBy(holder) if holder == me));
     assert_eq!(other_faults.waiting(), 0);
     dcs.prove(&leadership).await.unwrap();
 
     // F24: the right to bootstrap is kept if the reply is lost. No other node can get it.
-    faults.plant(On::Write, Fault::LoseReply);
+    faults.plant(RequestKind::Write, RequestFault::LoseReply);
     assert!(dcs.claim_initialize(&me).await.unwrap());
     assert!(!other.claim_initialize(&name("n2")).await.unwrap());
     assert_eq!(faults.waiting(), 0);
 }
 
 /// A failed renewal reports its cause: the store does not answer, or the leader key is lost.
-async fn failures_of_a_renewal_are_told_apart(ground: Ground) {
-    let ((dcs, faults), me) = (ground.faulty().await, name("n1"));
+async fn failures_of_a_renewal_are_told_apart(fixture: StoreFixture) {
+    let ((dcs, faults), me) = (fixture.faulty().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
     let renewed = session.renewed();
-    for (on, fault) in
-        [(On::Keep, Fault::Unreachable), (On::Prove, Fault::LoseReply), (On::Prove, Fault::Full)]
-    {
+    for (on, fault) in [
+        (RequestKind::Keep, RequestFault::Unreachable),
+        (RequestKind::Prove, RequestFault::LoseReply),
+        (RequestKind::Prove, RequestFault::Full),
+    ] {
         faults.plant(on, fault);
         let failed = dcs.renew(&session, &leadership).await;
         assert!(matches!(failed, Err(RenewError::Store(_))), "{on:?} {fault:?}: {failed:?}");
-        if on == On::Keep {
+        if on == RequestKind::Keep {
             assert_eq!(session.renewed(), renewed, "a keepalive that failed renews nothing");
         }
     }
     // F85: the store is full, but the lease still renews.
-    faults.plant(On::Write, Fault::Full);
-    assert_eq!(dcs.write_status(&Status::default()).await, Err(StoreError::NoSpace));
+    faults.plant(RequestKind::Write, RequestFault::Full);
+    assert_eq!(dcs.write_status(&StatusRecord::default()).await, Err(StoreError::NoSpace));
     renew(&dcs, &session, &leadership).await;
     assert_eq!(faults.waiting(), 0);
 }
 
 /// P019–P021: one node may bootstrap, the system identifier is never replaced, and a damaged key is
 /// repaired.
-async fn a_cluster_is_initialised_once(ground: Ground) {
-    let dcs = ground.node().await;
+async fn a_cluster_is_initialised_once(fixture: StoreFixture) {
+    let dcs = fixture.node().await;
     let (a, b) = (name("a"), name("b"));
     let (first, second) = (SystemId(7_710_145_069_470_500_063), SystemId(7_710_145_069_470_500_064));
     assert_eq!(dcs.load().await.unwrap().initialize, Initialize::Absent);
@@ -347,36 +355,36 @@ async fn a_cluster_is_initialised_once(ground: Ground) {
     assert!(!dcs.delete_initialize(&b).await.unwrap());
     assert!(!dcs.claim_initialize(&b).await.unwrap());
     assert_eq!(dcs.load().await.unwrap().initialize, Initialize::Done(first));
-    ground.put(&Place::Initialize, "x").await;
+    fixture.put(&RecordKey::Initialize, "x").await;
     assert_eq!(dcs.load().await.unwrap().initialize, Initialize::Invalid);
     assert!(dcs.write_initialize(first).await.unwrap());
     assert_eq!(dcs.load().await.unwrap().initialize, Initialize::Done(first));
     // An empty key was written by Patroni, so our nodes neither claim nor delete it.
-    ground.put(&Place::Initialize, "").await;
+    fixture.put(&RecordKey::Initialize, "").await;
     assert!(!dcs.claim_initialize(&a).await.unwrap());
     assert!(!dcs.delete_initialize(&a).await.unwrap());
 }
 
 /// Only one member at a time can have the turn. It ends when the session of that member ends.
-async fn one_has_the_turn(ground: Ground) {
-    let (one, other) = (ground.node().await, ground.node().await);
+async fn one_has_the_turn(fixture: StoreFixture) {
+    let (one, other) = (fixture.node().await, fixture.node().await);
     let (mine, theirs) = (one.open_session(TTL).await.unwrap(), other.open_session(TTL).await.unwrap());
     assert_eq!(one.take_turn(&mine, "n1: rewind").await.unwrap(), None);
     assert_eq!(one.take_turn(&mine, "n1: rewind").await.unwrap(), None, "asking again is safe");
     let held = other.take_turn(&theirs, "n2: clone").await.unwrap();
     assert_eq!(held.as_deref(), Some("n1: rewind"));
-    let mut ends = std::pin::pin!(other.turn_ends());
+    let mut ends = std::pin::pin!(other.wait_for_lock());
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut ends).await.is_err(), "it goes on");
     one.close_session(mine).await.unwrap();
     tokio::time::timeout(TTL, ends).await.expect("its end is seen").unwrap();
-    other.turn_ends().await.unwrap();
+    other.wait_for_lock().await.unwrap();
     assert_eq!(other.take_turn(&theirs, "n2: clone").await.unwrap(), None);
 }
 
 /// P022, P024, P032, P033: a guarded write succeeds only if the key has not changed since it was
 /// read.
-async fn guards_hold(ground: Ground) {
-    let dcs = ground.node().await;
+async fn guards_hold(fixture: StoreFixture) {
+    let dcs = fixture.node().await;
     assert!(dcs.write_config(&json!({"ttl": 30}), None).await.unwrap());
     assert!(!dcs.write_config(&json!({"ttl": 31}), None).await.unwrap());
     let read = dcs.load().await.unwrap().config.unwrap();
@@ -385,21 +393,21 @@ async fn guards_hold(ground: Ground) {
     assert!(!dcs.write_config(&json!({"ttl": 50}), Some(read.revision)).await.unwrap());
     let read = dcs.load().await.unwrap().config.unwrap();
     assert!(dcs.write_config(&json!({"ttl": 50}), Some(read.revision)).await.unwrap());
-    ground.put(&Place::Config, "[]").await;
+    fixture.put(&RecordKey::Config, "[]").await;
     let broken = dcs.load().await.unwrap().config.unwrap();
     assert!(!broken.value.is_object());
     assert!(dcs.write_config(&json!({"ttl": 50}), Some(broken.revision)).await.unwrap());
 
     let sync =
         SyncState { leader: Some("n1".into()), quorum: 0, standbys: ["n2".into()].into(), whole: None };
-    let written = |done: Guarded| match done {
-        Guarded::Written(at) => at,
-        Guarded::Refused(at) => panic!("refused at {at:?}"),
+    let written = |done: GuardedWrite| match done {
+        GuardedWrite::Written(at) => at,
+        GuardedWrite::Refused(at) => panic!("refused at {at:?}"),
     };
     // A refused write returns a revision. A view of at least this revision shows the reason.
-    let refused = |done: Guarded, since: Revision| match done {
-        Guarded::Written(at) => panic!("written at {at:?}"),
-        Guarded::Refused(at) => assert!(at >= since, "refused at {at:?}, changed at {since:?}"),
+    let refused = |done: GuardedWrite, since: Revision| match done {
+        GuardedWrite::Written(at) => panic!("written at {at:?}"),
+        GuardedWrite::Refused(at) => assert!(at >= since, "refused at {at:?}, changed at {since:?}"),
     };
     let first = written(dcs.write_sync(&sync, None).await.unwrap());
     refused(dcs.write_sync(&sync, None).await.unwrap(), first);
@@ -424,23 +432,23 @@ async fn guards_hold(ground: Ground) {
 
 /// P025–P027, P034, P035, P048: written records are read back unchanged. Keys outside the cluster's
 /// prefix are left alone.
-async fn records_round_trip(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn records_round_trip(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
-    ground.put_path(&format!("{}foo", ground.keys.prefix()), "bar").await;
-    ground.put_path(&format!("{}2/leader", ground.keys.base()), "stranger").await;
+    fixture.put_path(&format!("{}foo", fixture.keys.prefix()), "bar").await;
+    fixture.put_path(&format!("{}2/leader", fixture.keys.base()), "stranger").await;
     dcs.write_optime_leader(Lsn(5)).await.unwrap();
     assert_eq!(dcs.load().await.unwrap().status.optime, Some(Lsn(5)));
-    ground.put(&Place::Status, "123").await;
+    fixture.put(&RecordKey::Status, "123").await;
     assert_eq!(dcs.load().await.unwrap().status.optime, Some(Lsn(123)));
-    ground.put(&Place::Failover, "node1:node2").await;
+    fixture.put(&RecordKey::Failover, "node1:node2").await;
     assert_eq!(dcs.load().await.unwrap().failover.unwrap().value.candidate.as_deref(), Some("node2"));
 
     let published =
         Member { xlog_location: Some(Lsn(9)), timeline: Some(Timeline(3)), pause: true, ..member("running") };
     written(|| async { dcs.write_member(&me, &published, &session).await }).await;
     let slots: BTreeMap<_, _> = [("n1".to_owned(), Lsn(9))].into();
-    let status = Status {
+    let status = StatusRecord {
         optime: Some(Lsn(9)),
         slots,
         retain_slots: ["n1".to_owned()].into(),
@@ -492,8 +500,8 @@ async fn records_round_trip(ground: Ground) {
 
 /// P036–P038: followers receive every change below the prefix, in order, and are not woken by
 /// anything else.
-async fn changes_arrive(ground: Ground) {
-    let (dcs, me) = (ground.node().await, name("n1"));
+async fn changes_arrive(fixture: StoreFixture) {
+    let (dcs, me) = (fixture.node().await, name("n1"));
     let mut follower = Follower::new(&dcs);
     follower.sees("an empty cluster", |seen| seen.reachable && seen.view.is_some()).await;
     let session = dcs.open_session(TTL).await.unwrap();
@@ -502,7 +510,10 @@ async fn changes_arrive(ground: Ground) {
     let leader = seen.view.unwrap().leader.clone().unwrap();
     assert_eq!((leader.name, leader.epoch), (me.clone(), leadership.epoch()));
     written(|| async { dcs.put_config(&json!({"ttl": 20})).await }).await;
-    written(|| async { dcs.write_status(&Status { optime: Some(Lsn(1)), ..Status::default() }).await }).await;
+    written(|| async {
+        dcs.write_status(&StatusRecord { optime: Some(Lsn(1)), ..StatusRecord::default() }).await
+    })
+    .await;
     follower
         .sees("config and status", |seen| {
             view(seen, |view| view.config.is_some() && view.status.optime.is_some())
@@ -510,8 +521,9 @@ async fn changes_arrive(ground: Ground) {
         .await;
 
     written(|| async { dcs.put_config(&Value::Null).await }).await;
-    let nonsense =
-        |seen: &Seen| view(seen, |view| view.config.as_ref().is_some_and(|config| config.value.is_null()));
+    let nonsense = |seen: &WatchedView| {
+        view(seen, |view| view.config.as_ref().is_some_and(|config| config.value.is_null()))
+    };
     let seen = follower.sees("a configuration that is none", nonsense).await;
     assert_eq!(seen.config, Some(json!({"ttl": 20})), "whoever restores it needs the last good one");
 
@@ -527,8 +539,8 @@ async fn changes_arrive(ground: Ground) {
 }
 
 /// F75, F76: followers lose no change if a watch is cut, skips events or repeats them.
-async fn disturbed_watches_lose_nothing(ground: Ground) {
-    let (dcs, faults) = ground.faulty().await;
+async fn disturbed_watches_lose_nothing(fixture: StoreFixture) {
+    let (dcs, faults) = fixture.faulty().await;
     let mut follower = Follower::new(&dcs);
     follower.sees("an empty cluster", |seen| seen.view.is_some()).await;
     for (round, fault) in
@@ -536,8 +548,10 @@ async fn disturbed_watches_lose_nothing(ground: Ground) {
     {
         faults.plant_watch(fault);
         let lsn = Lsn(u64::try_from(round).unwrap() + 1);
-        written(|| async { dcs.write_status(&Status { optime: Some(lsn), ..Status::default() }).await })
-            .await;
+        written(|| async {
+            dcs.write_status(&StatusRecord { optime: Some(lsn), ..StatusRecord::default() }).await
+        })
+        .await;
         follower
             .sees(&format!("status {lsn} in spite of {fault:?}"), |seen| {
                 view(seen, |view| view.status.optime == Some(lsn))
@@ -549,25 +563,27 @@ async fn disturbed_watches_lose_nothing(ground: Ground) {
 }
 
 /// Followers are told when the store is lost and when it is back.
-async fn loss_and_return_are_told(ground: Ground) {
-    let (dcs, faults) = ground.faulty().await;
-    faults.plant(On::Load, Fault::Unreachable);
-    faults.plant(On::Load, Fault::Unreachable);
+async fn loss_and_return_are_told(fixture: StoreFixture) {
+    let (dcs, faults) = fixture.faulty().await;
+    faults.plant(RequestKind::Load, RequestFault::Unreachable);
+    faults.plant(RequestKind::Load, RequestFault::Unreachable);
     let mut follower = Follower::new(&dcs);
     let seen = follower.sees("the cluster at last", |seen| seen.view.is_some()).await;
     assert!(seen.reachable && faults.waiting() == 0);
 }
 
 /// The revision of a view only grows, even during concurrent writes.
-async fn views_go_forward(ground: Ground) {
-    let dcs = ground.node().await;
+async fn views_go_forward(fixture: StoreFixture) {
+    let dcs = fixture.node().await;
     let mut follower = Follower::new(&dcs);
     let mut writers = JoinSet::new();
     let writer = dcs.clone();
     writers.spawn(async move {
         for round in 1..=60 {
             written(|| async {
-                writer.write_status(&Status { optime: Some(Lsn(round)), ..Status::default() }).await
+                writer
+                    .write_status(&StatusRecord { optime: Some(Lsn(round)), ..StatusRecord::default() })
+                    .await
             })
             .await;
         }
@@ -586,8 +602,8 @@ async fn views_go_forward(ground: Ground) {
 }
 
 /// Each new leadership has a higher epoch than the one before, on any node.
-async fn epochs_grow(ground: Ground) {
-    let dcs = ground.node().await;
+async fn epochs_grow(fixture: StoreFixture) {
+    let dcs = fixture.node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let mut last = Epoch(0);
     for me in ["n1", "n2", "n1"] {
@@ -600,13 +616,13 @@ async fn epochs_grow(ground: Ground) {
 
 /// The futures of all operations are `Send`, so they can be spawned on any thread.
 #[test]
-fn verbs_can_be_spawned() {
+fn store_calls_can_be_spawned() {
     // They must also be small, because they are moved and some threads have small stacks.
     fn is_send<F: Send>(future: &F) {
         let size = std::mem::size_of_val(future);
         assert!(size < 4 * 1024, "{} takes {size} bytes", std::any::type_name::<F>());
     }
-    let dcs = dcs::Dcs::in_memory(MemoryStore::new(), dcs::Keys::new("service", "batman"), TTL);
+    let dcs = dcs::Dcs::in_memory(MemoryStore::new(), dcs::ClusterKeys::new("service", "batman"), TTL);
     let (me, asked) = (name("n1"), Failover::default());
     is_send(&dcs.load());
     is_send(&dcs.follow());
@@ -626,74 +642,74 @@ fn verbs_can_be_spawned() {
 }
 
 /// Runs all tests at once, each in its own scope.
-async fn keeps_its_promises(store: Kind) {
-    let ground = || Ground::new(store.clone());
+async fn keeps_its_promises(store: BackendKind) {
+    let fixture = || StoreFixture::new(store.clone());
     let mut promises = JoinSet::new();
-    promises.spawn(one_of_many_wins(ground()));
-    promises.spawn(a_late_view_takes_no_lead(ground()));
-    promises.spawn(a_leader_is_removed_as_it_was_seen(ground()));
-    promises.spawn(renewing_writes_nothing(ground()));
-    promises.spawn(a_revoked_lease_ends_the_epoch(ground()));
-    promises.spawn(a_deleted_key_ends_the_epoch(ground()));
-    promises.spawn(an_overwritten_key_ends_the_epoch(ground()));
-    promises.spawn(release_is_guarded(ground()));
-    promises.spawn(expiry_removes_leader_and_member_together(ground()));
-    promises.spawn(the_key_moves_to_a_new_session(ground()));
-    promises.spawn(a_lost_answer_is_resolved(ground()));
-    promises.spawn(failures_of_a_renewal_are_told_apart(ground()));
-    promises.spawn(a_cluster_is_initialised_once(ground()));
-    promises.spawn(one_has_the_turn(ground()));
-    promises.spawn(guards_hold(ground()));
-    promises.spawn(records_round_trip(ground()));
-    promises.spawn(changes_arrive(ground()));
-    promises.spawn(disturbed_watches_lose_nothing(ground()));
-    promises.spawn(loss_and_return_are_told(ground()));
-    promises.spawn(views_go_forward(ground()));
-    promises.spawn(epochs_grow(ground()));
+    promises.spawn(one_of_many_wins(fixture()));
+    promises.spawn(a_late_view_takes_no_lead(fixture()));
+    promises.spawn(a_leader_is_removed_as_it_was_seen(fixture()));
+    promises.spawn(renewing_writes_nothing(fixture()));
+    promises.spawn(a_revoked_lease_ends_the_epoch(fixture()));
+    promises.spawn(a_deleted_key_ends_the_epoch(fixture()));
+    promises.spawn(an_overwritten_key_ends_the_epoch(fixture()));
+    promises.spawn(release_is_guarded(fixture()));
+    promises.spawn(expiry_removes_leader_and_member_together(fixture()));
+    promises.spawn(the_key_moves_to_a_new_session(fixture()));
+    promises.spawn(a_lost_answer_is_resolved(fixture()));
+    promises.spawn(failures_of_a_renewal_are_told_apart(fixture()));
+    promises.spawn(a_cluster_is_initialised_once(fixture()));
+    promises.spawn(one_has_the_turn(fixture()));
+    promises.spawn(guards_hold(fixture()));
+    promises.spawn(records_round_trip(fixture()));
+    promises.spawn(changes_arrive(fixture()));
+    promises.spawn(disturbed_watches_lose_nothing(fixture()));
+    promises.spawn(loss_and_return_are_told(fixture()));
+    promises.spawn(views_go_forward(fixture()));
+    promises.spawn(epochs_grow(fixture()));
     // A test that panics fails this test with its own message.
     promises.join_all().await;
 }
 
 #[tokio::test]
 async fn memory_keeps_its_promises() {
-    keeps_its_promises(Kind::Memory(MemoryStore::new())).await;
+    keeps_its_promises(BackendKind::Memory(MemoryStore::new())).await;
 }
 
 #[tokio::test]
 async fn etcd_keeps_its_promises() {
-    let (_server, config) = crate::ground::servers::one();
-    keeps_its_promises(Kind::Etcd(config)).await;
+    let (_server, config) = crate::store_fixture::servers::one();
+    keeps_its_promises(BackendKind::Etcd(config)).await;
 }
 
 #[tokio::test]
 async fn three_members_keep_the_promises() {
-    let members = crate::ground::members::Members::started(3);
-    keeps_its_promises(Kind::Raft(members.all())).await;
+    let members = crate::store_fixture::members::RaftMembers::started(3);
+    keeps_its_promises(BackendKind::Raft(members.all())).await;
 }
 
 #[tokio::test]
 async fn one_member_keeps_the_promises_for_clients_too() {
-    let members = crate::ground::members::Members::started(1);
-    keeps_its_promises(Kind::Raft(members.all())).await;
-    keeps_its_promises(Kind::RaftClient(members.client(), members.get(0).clone())).await;
+    let members = crate::store_fixture::members::RaftMembers::started(1);
+    keeps_its_promises(BackendKind::Raft(members.all())).await;
+    keeps_its_promises(BackendKind::RaftClient(members.client(), members.get(0).clone())).await;
 }
 
-/// Each [`Flaw`] of the in-memory store must make the matching test fail.
+/// Each [`StoreFlaw`] of the in-memory store must make the matching test fail.
 #[tokio::test]
 async fn broken_promises_are_noticed() {
-    let ground = |flaw| Ground::new(Kind::Memory(MemoryStore::with_flaw(flaw)));
+    let fixture = |flaw| StoreFixture::new(BackendKind::Memory(MemoryStore::with_flaw(flaw)));
     let mut broken = JoinSet::new();
-    broken.spawn(one_of_many_wins(ground(Flaw::IgnoresAbsence)));
-    broken.spawn(a_cluster_is_initialised_once(ground(Flaw::IgnoresAbsence)));
-    broken.spawn(a_deleted_key_ends_the_epoch(ground(Flaw::IgnoresRevisions)));
-    broken.spawn(guards_hold(ground(Flaw::IgnoresRevisions)));
-    broken.spawn(a_leader_is_removed_as_it_was_seen(ground(Flaw::IgnoresRevisions)));
-    broken.spawn(release_is_guarded(ground(Flaw::IgnoresValues)));
-    broken.spawn(release_is_guarded(ground(Flaw::IgnoresRevisions)));
-    broken.spawn(a_revoked_lease_ends_the_epoch(ground(Flaw::RenewsAnything)));
-    broken.spawn(expiry_removes_leader_and_member_together(ground(Flaw::KeepsExpired)));
-    broken.spawn(changes_arrive(ground(Flaw::LosesEvents)));
-    broken.spawn(views_go_forward(ground(Flaw::LosesEvents)));
+    broken.spawn(one_of_many_wins(fixture(StoreFlaw::IgnoresAbsence)));
+    broken.spawn(a_cluster_is_initialised_once(fixture(StoreFlaw::IgnoresAbsence)));
+    broken.spawn(a_deleted_key_ends_the_epoch(fixture(StoreFlaw::IgnoresRevisions)));
+    broken.spawn(guards_hold(fixture(StoreFlaw::IgnoresRevisions)));
+    broken.spawn(a_leader_is_removed_as_it_was_seen(fixture(StoreFlaw::IgnoresRevisions)));
+    broken.spawn(release_is_guarded(fixture(StoreFlaw::IgnoresValues)));
+    broken.spawn(release_is_guarded(fixture(StoreFlaw::IgnoresRevisions)));
+    broken.spawn(a_revoked_lease_ends_the_epoch(fixture(StoreFlaw::RenewsAnything)));
+    broken.spawn(expiry_removes_leader_and_member_together(fixture(StoreFlaw::KeepsExpired)));
+    broken.spawn(changes_arrive(fixture(StoreFlaw::LosesEvents)));
+    broken.spawn(views_go_forward(fixture(StoreFlaw::LosesEvents)));
     let (wanted, mut noticed) = (broken.len(), 0);
     while let Some(ended) = broken.join_next().await {
         noticed += usize::from(ended.is_err());

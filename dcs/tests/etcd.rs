@@ -4,17 +4,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::ground::servers::{Server, one};
-use crate::ground::{Follower, Ground, Kind, PATIENCE, name, raw, renew, view, won, written};
+use crate::store_fixture::servers::{EtcdServer, one};
+use crate::store_fixture::{
+    BackendKind, Follower, PATIENCE, StoreFixture, name, raw, renew, view, won, written,
+};
 use config::{Endpoints, EtcdConfig, Secret, StoreConfig};
-use dcs::{Dcs, Keys, Lsn, Moment, Place, RenewError, Status, StoreError};
+use dcs::{ClusterKeys, Dcs, Lsn, Moment, RecordKey, RenewError, StatusRecord, StoreError};
 use etcd_client::Permission;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TTL: Duration = Duration::from_secs(10);
 
-fn at(lsn: u64) -> Status {
-    Status { optime: Some(Lsn(lsn)), ..Status::default() }
+fn at(lsn: u64) -> StatusRecord {
+    StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }
 }
 
 async fn write(dcs: &Dcs, lsn: u64) {
@@ -38,14 +40,14 @@ fn settings(urls: &[&str], fixed: bool) -> EtcdConfig {
 }
 
 async fn connect(config: EtcdConfig, patience: Duration) -> Dcs {
-    Dcs::connect(&StoreConfig::Etcd(config), Keys::new("service", "batman"), patience).await.unwrap()
+    Dcs::connect(&StoreConfig::Etcd(config), ClusterKeys::new("service", "batman"), patience).await.unwrap()
 }
 
 /// P039: the path of etcd's HTTP gateway depends on its version (`/v3alpha`, `/v3beta`, `/v3`). We
 /// do not use the gateway, so a server without one works.
 #[tokio::test]
 async fn no_path_depends_on_the_version() {
-    let mut server = Server::new("http", &["--enable-grpc-gateway=false"]);
+    let mut server = EtcdServer::new("http", &["--enable-grpc-gateway=false"]);
     server.start();
     let dcs = connect(settings(&[&server.url], false), PATIENCE).await;
     write(&dcs, 1).await;
@@ -67,7 +69,7 @@ async fn no_path_depends_on_the_version() {
 /// server runs.
 #[tokio::test]
 async fn a_server_that_starts_late_is_waited_for() {
-    let mut server = Server::new("http", &[]);
+    let mut server = EtcdServer::new("http", &[]);
     let dcs = connect(settings(&[&server.url], false), Duration::from_millis(600)).await;
     let mut follower = Follower::new(&dcs);
     let asked = Moment::now();
@@ -87,8 +89,8 @@ async fn a_server_that_starts_late_is_waited_for() {
 #[tokio::test]
 async fn a_watch_survives_compaction_and_restart() {
     let (mut server, config) = one();
-    let ground = Ground::new(Kind::Etcd(config));
-    let dcs = ground.node().await;
+    let fixture = StoreFixture::new(BackendKind::Etcd(config));
+    let dcs = fixture.node().await;
     let mut follower = Follower::new(&dcs);
     write(&dcs, 1).await;
     sees(&mut follower, 1).await;
@@ -101,12 +103,12 @@ async fn a_watch_survives_compaction_and_restart() {
     server.start();
     // These writes are compacted before the follower has reconnected.
     for lsn in 2..=5 {
-        ground.put(&Place::Status, &lsn.to_string()).await;
+        fixture.put(&RecordKey::Status, &lsn.to_string()).await;
     }
-    ground.compact().await;
+    fixture.compact().await;
     sees(&mut follower, 5).await;
     write(&dcs, 6).await;
-    ground.compact().await;
+    fixture.compact().await;
     write(&dcs, 7).await;
     sees(&mut follower, 7).await;
 }
@@ -116,7 +118,7 @@ async fn a_watch_survives_compaction_and_restart() {
 #[tokio::test]
 async fn a_silent_server_is_noticed() {
     let (server, config) = one();
-    let dcs = Ground::new(Kind::Etcd(config)).node().await;
+    let dcs = StoreFixture::new(BackendKind::Etcd(config)).node().await;
     let me = name("n1");
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &me, &session).await;
@@ -154,17 +156,17 @@ async fn a_silent_server_is_noticed() {
 /// misses nothing.
 #[tokio::test]
 async fn one_of_three_servers_may_fail() {
-    let mut servers = Server::cluster(3);
-    servers.iter_mut().for_each(Server::start);
+    let mut servers = EtcdServer::cluster(3);
+    servers.iter_mut().for_each(EtcdServer::start);
     // The settings name one address. The client learns the others from the cluster.
-    let config = crate::ground::etcd(std::slice::from_ref(&servers[0].url));
+    let config = crate::store_fixture::etcd(std::slice::from_ref(&servers[0].url));
     drop(raw(&config).await);
-    let ground = Ground::new(Kind::Etcd(config));
-    let dcs = ground.node().await;
+    let fixture = StoreFixture::new(BackendKind::Etcd(config));
+    let dcs = fixture.node().await;
     let me = name("n1");
     let mut follower = Follower::new(&dcs);
     // The client that renews the lease has its own connections and follows nothing.
-    let keeper = ground.node().await;
+    let keeper = fixture.node().await;
     let session = keeper.open_session(TTL).await.unwrap();
     let leadership = won(&keeper, &me, &session).await;
     follower.sees("the leader", |seen| view(seen, |view| view.leader.is_some())).await;
@@ -196,7 +198,7 @@ async fn one_of_three_servers_may_fail() {
             servers[index].freeze(false);
         }
         // Wait until this server answers again before the next one fails.
-        drop(raw(&crate::ground::etcd(std::slice::from_ref(&servers[index].url))).await);
+        drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&servers[index].url))).await);
     }
     assert_eq!(dcs.load().await.unwrap().leader.unwrap().epoch, leadership.epoch());
 }
@@ -213,7 +215,7 @@ async fn a_replaced_store_is_not_believed() {
     // Without this option, etcd derives the same cluster id from the same addresses.
     server.add_args(&["--initial-cluster-token", "another"]);
     server.start();
-    drop(raw(&crate::ground::etcd(std::slice::from_ref(&server.url))).await);
+    drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await);
     dcs.set_patience(Duration::from_secs(2));
     let refused = dcs.load().await.unwrap_err();
     assert!(refused.to_string().contains("another store"), "{refused}");
@@ -222,7 +224,7 @@ async fn a_replaced_store_is_not_believed() {
     assert_eq!(follower.seen.borrow().view.as_ref().unwrap().status, at(7));
     // A node that starts afresh uses what is there.
     let fresh = connect(settings(&[&server.url], false), PATIENCE).await;
-    assert_eq!(fresh.load().await.unwrap().status, Status::default());
+    assert_eq!(fresh.load().await.unwrap().status, StatusRecord::default());
 }
 
 /// F74, F80: the cluster id is the same, but the revision is older: a restored backup or a stale
@@ -236,7 +238,7 @@ async fn a_store_from_the_past_is_not_believed() {
     }
     server.destroy();
     server.start();
-    drop(raw(&crate::ground::etcd(std::slice::from_ref(&server.url))).await);
+    drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await);
     dcs.set_patience(Duration::from_secs(2));
     let refused = dcs.load().await.unwrap_err();
     assert!(matches!(refused, StoreError::Regressed { .. }), "{refused}");
@@ -255,7 +257,7 @@ async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
     sees(&mut follower, 20).await;
     server.destroy();
     server.start();
-    let mut other = raw(&crate::ground::etcd(std::slice::from_ref(&server.url))).await;
+    let mut other = raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await;
     dcs.set_patience(Duration::from_secs(2));
     let refused = dcs.write_status(&at(21)).await.unwrap_err();
     assert!(refused.to_string().contains("went back"), "{refused}");
@@ -272,9 +274,9 @@ async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
 /// P040: users and expiring tokens. After a restart, the server has lost all tokens.
 #[tokio::test]
 async fn users_are_logged_in_again() {
-    let mut server = Server::new("http", &["--auth-token-ttl", "1"]);
+    let mut server = EtcdServer::new("http", &["--auth-token-ttl", "1"]);
     server.start();
-    let mut admin = raw(&crate::ground::etcd(std::slice::from_ref(&server.url))).await;
+    let mut admin = raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await;
     admin.user_add("root", "rootpw", None).await.unwrap();
     admin.role_add("root").await.unwrap();
     admin.user_grant_role("root", "root").await.unwrap();
@@ -318,7 +320,7 @@ async fn users_are_logged_in_again() {
         assert!(matches!(refused, Err(StoreError::Auth(_))), "{refused:?}");
     }
     let elsewhere =
-        Dcs::connect(&StoreConfig::Etcd(login("robin")), Keys::new("other", "batman"), PATIENCE).await;
+        Dcs::connect(&StoreConfig::Etcd(login("robin")), ClusterKeys::new("other", "batman"), PATIENCE).await;
     let refused = elsewhere.unwrap().load().await;
     assert!(matches!(refused, Err(StoreError::Auth(_))), "{refused:?}");
 
@@ -336,18 +338,18 @@ async fn users_are_logged_in_again() {
 /// etcd moves to another machine while it is in use. The settings still name the old member.
 #[tokio::test]
 async fn members_that_take_the_place_of_others_are_found() {
-    let mut old = Server::new("http", &[]);
+    let mut old = EtcdServer::new("http", &[]);
     old.start();
     let dcs = connect(settings(&[&old.url], false), PATIENCE).await;
     let mut follower = Follower::new(&dcs);
     write(&dcs, 1).await;
     sees(&mut follower, 1).await;
-    let mut admin = raw(&crate::ground::etcd(std::slice::from_ref(&old.url))).await;
+    let mut admin = raw(&crate::store_fixture::etcd(std::slice::from_ref(&old.url))).await;
     let first = admin.member_list().await.unwrap().members()[0].id();
-    let (mut new, peer) = Server::joining(&[&old]);
+    let (mut new, peer) = EtcdServer::joining(&[&old]);
     admin.member_add([peer], None).await.unwrap();
     new.start();
-    let mut admin = raw(&crate::ground::etcd(std::slice::from_ref(&new.url))).await;
+    let mut admin = raw(&crate::store_fixture::etcd(std::slice::from_ref(&new.url))).await;
     // The client reads the member list regularly while the store works.
     let end = Moment::now() + Duration::from_secs(7);
     let mut lsn = 2;
@@ -369,8 +371,8 @@ async fn members_that_take_the_place_of_others_are_found() {
 /// A reload of the hosts changes existing clients. Wrong hosts do not break a working connection.
 #[tokio::test]
 async fn hosts_follow_the_settings_and_wrong_ones_do_no_harm() {
-    let mut server = Server::new("http", &[]);
-    let nowhere = Server::new("http", &[]);
+    let mut server = EtcdServer::new("http", &[]);
+    let nowhere = EtcdServer::new("http", &[]);
     server.start();
     let (wrong, right) = (settings(&[&nowhere.url], false), settings(&[&server.url], false));
     let dcs = connect(wrong.clone(), Duration::from_secs(1)).await;
@@ -378,16 +380,16 @@ async fn hosts_follow_the_settings_and_wrong_ones_do_no_harm() {
     dcs::change_etcd(&wrong, &right);
     dcs.set_patience(PATIENCE);
     write(&dcs, 1).await;
-    let other = Server::new("http", &[]);
+    let other = EtcdServer::new("http", &[]);
     dcs::change_etcd(&right, &settings(&[&other.url], false));
     write(&dcs, 2).await;
     assert_eq!(dcs.load().await.unwrap().status, at(2));
 }
 
 /// A certificate authority. It writes its certificates as PEM files into a server's directory.
-struct Authority(rcgen::CertifiedIssuer<'static, rcgen::KeyPair>);
+struct EtcdCa(rcgen::CertifiedIssuer<'static, rcgen::KeyPair>);
 
-impl Authority {
+impl EtcdCa {
     fn new() -> Self {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -413,8 +415,8 @@ impl Authority {
 /// replaced, the new one is used at once.
 #[tokio::test]
 async fn certificates_are_checked_both_ways() {
-    let mut server = Server::new("https", &[]);
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let mut server = EtcdServer::new("https", &[]);
+    let (ours, theirs) = (EtcdCa::new(), EtcdCa::new());
     let file = |name: &str| server.path(name);
     ours.save(&file("ca.pem"));
     theirs.save(&file("other-ca.pem"));
@@ -467,7 +469,7 @@ async fn certificates_are_checked_both_ways() {
 #[tokio::test]
 async fn a_self_signed_certificate_is_believed_where_it_is_named() {
     for is_ours in [true, false] {
-        let mut server = Server::new("https", &[]);
+        let mut server = EtcdServer::new("https", &[]);
         let file = |name: &str| server.path(name);
         let name = if is_ours { server.host().to_owned() } else { "elsewhere.example".to_owned() };
         let mut params = rcgen::CertificateParams::new(vec![name]).unwrap();
@@ -522,9 +524,10 @@ async fn every_form_of_address_connects() {
             let file = server.path("node.yml");
             std::fs::write(&file, &yaml).unwrap();
             let loaded = config::load(Some(&file), std::iter::empty()).unwrap();
-            let dcs = Dcs::connect(&loaded.node.store.unwrap(), Keys::new("service", "batman"), PATIENCE)
-                .await
-                .unwrap();
+            let dcs =
+                Dcs::connect(&loaded.node.store.unwrap(), ClusterKeys::new("service", "batman"), PATIENCE)
+                    .await
+                    .unwrap();
             dcs.load().await.unwrap_or_else(|error| panic!("{yaml}: {error}"));
         }
     }
@@ -534,10 +537,10 @@ async fn every_form_of_address_connects() {
 /// and every client reports that.
 #[tokio::test]
 async fn a_full_store_does_not_end_an_epoch() {
-    let mut server = Server::new("http", &["--quota-backend-bytes", "400000"]);
+    let mut server = EtcdServer::new("http", &["--quota-backend-bytes", "400000"]);
     server.start();
-    let config = crate::ground::etcd(std::slice::from_ref(&server.url));
-    let dcs = Ground::new(Kind::Etcd(config.clone())).node().await;
+    let config = crate::store_fixture::etcd(std::slice::from_ref(&server.url));
+    let dcs = StoreFixture::new(BackendKind::Etcd(config.clone())).node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &name("n1"), &session).await;
     let before = dcs.load().await.unwrap().revision;
@@ -558,7 +561,7 @@ async fn a_full_store_does_not_end_an_epoch() {
 #[tokio::test]
 async fn idling_costs_nothing() {
     let (_server, config) = one();
-    let dcs = Ground::new(Kind::Etcd(config)).node().await;
+    let dcs = StoreFixture::new(BackendKind::Etcd(config)).node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &name("n1"), &session).await;
     let mut follower = Follower::new(&dcs);

@@ -11,7 +11,7 @@
 mod backup;
 mod conformance;
 mod etcd;
-mod ground;
 mod raft;
 mod raft_disk;
 mod raft_wire;
+mod store_fixture;

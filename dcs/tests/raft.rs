@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::ground::members::{Members, address, keys};
-use crate::ground::{Follower, keep, name, view, won, written};
+use crate::store_fixture::members::{RaftMembers, address, keys};
+use crate::store_fixture::{Follower, keep, name, view, won, written};
 use config::StoreConfig;
-use dcs::{BareStore, Dcs, Embedded, Lsn, Moment, RenewError, Status, StoreError};
+use dcs::{Dcs, EmbeddedMember, Lsn, Moment, RawStore, RenewError, StatusRecord, StoreError};
 use tokio::task::JoinSet;
 
 async fn write(dcs: &Dcs, lsn: u64) {
-    written(|| async { dcs.write_status(&Status { optime: Some(Lsn(lsn)), ..Status::default() }).await })
-        .await;
+    written(|| async {
+        dcs.write_status(&StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }).await
+    })
+    .await;
 }
 
 async fn read(dcs: &Dcs) -> Option<Lsn> {
@@ -23,7 +25,7 @@ async fn read(dcs: &Dcs) -> Option<Lsn> {
 /// One of three members may crash, even the leader. All confirmed writes are kept.
 #[tokio::test]
 async fn one_of_three_members_may_crash() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     for round in 0..4u64 {
         let leader = members.leader(0).await;
@@ -42,8 +44,8 @@ async fn one_of_three_members_may_crash() {
 
 /// A member that shuts down first transfers the Raft leadership, so no election is needed.
 #[tokio::test]
-async fn a_member_that_ends_leaves_the_lead_before() {
-    let members = Members::started(3);
+async fn a_stopping_member_transfers_leadership_first() {
+    let members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let leader = members.leader(0).await;
     let still = || StoreError::Refused("it leads still".to_owned());
@@ -63,7 +65,7 @@ async fn a_member_that_ends_leaves_the_lead_before() {
 /// operator.
 #[tokio::test]
 async fn all_members_may_crash_at_once() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     let dcs = members.dcs(0);
     let me = name("n1");
     let session = dcs.open_session(Duration::from_secs(30)).await.unwrap();
@@ -91,7 +93,7 @@ async fn all_members_may_crash_at_once() {
 /// may be kept.
 #[tokio::test]
 async fn nothing_confirmed_is_lost_while_members_crash() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let mut writers = JoinSet::new();
     let clients = members.client();
@@ -104,7 +106,8 @@ async fn nothing_confirmed_is_lost_while_members_crash() {
             if goes_on.load(Ordering::Relaxed) {
                 break;
             }
-            let done = dcs.write_status(&Status { optime: Some(Lsn(lsn)), ..Status::default() }).await;
+            let done =
+                dcs.write_status(&StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }).await;
             match done {
                 Ok(()) => confirmed = lsn,
                 Err(StoreError::Unknown(_) | StoreError::Unreachable(_)) => {}
@@ -146,14 +149,14 @@ async fn until_ok<T>(mut ask: impl AsyncFnMut() -> Result<T, StoreError>) -> T {
 /// when it is back.
 #[tokio::test]
 async fn a_cut_off_leader_is_replaced() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let old = members.leader(0).await;
     let others: Vec<usize> = (0..3).filter(|member| *member != old).collect();
     let addresses: Vec<_> = others.iter().map(|member| members.address(*member)).collect();
     members.get(old).cut(&addresses);
     let alone = Dcs::embedded(members.get(old), keys(), Duration::from_millis(1500));
-    let lost = alone.write_status(&Status { optime: Some(Lsn(99)), ..Status::default() }).await;
+    let lost = alone.write_status(&StatusRecord { optime: Some(Lsn(99)), ..StatusRecord::default() }).await;
     assert!(matches!(lost, Err(StoreError::Unknown(_) | StoreError::Unreachable(_))), "{lost:?}");
     write(&members.dcs(others[0]), 2).await;
     let stale = alone.load().await;
@@ -168,7 +171,7 @@ async fn a_cut_off_leader_is_replaced() {
 /// changes.
 #[tokio::test]
 async fn a_cut_off_follower_tells_its_watchers() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let cut = (members.leader(0).await + 1) % 3;
     let others: Vec<_> =
@@ -191,7 +194,7 @@ async fn a_cut_off_follower_tells_its_watchers() {
 /// only after its old id has been removed.
 #[tokio::test]
 async fn a_member_without_memory_is_a_new_one() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let before = members.dcs(0).store_members().await.unwrap();
     let victim = (members.leader(0).await + 1) % 3;
@@ -224,7 +227,7 @@ async fn a_member_without_memory_is_a_new_one() {
 /// connect to it.
 #[tokio::test]
 async fn a_member_without_partners_finds_its_store_again() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let victim = (members.leader(0).await + 1) % 3;
     members.crash(victim).await;
@@ -238,9 +241,9 @@ async fn a_member_without_partners_finds_its_store_again() {
 /// A member that must not begin a store alone waits, and says what to do.
 #[tokio::test]
 async fn a_member_that_must_not_be_alone_waits() {
-    let members = Members::new(1);
+    let members = RaftMembers::new(1);
     let why = "write the others into partner_addrs";
-    let member = Embedded::start_not_alone(&members.configs[0], why.to_owned()).unwrap();
+    let member = EmbeddedMember::start_not_alone(&members.configs[0], why.to_owned()).unwrap();
     let dcs = Dcs::embedded(&member, keys(), Duration::from_millis(500));
     let end = Moment::now() + Duration::from_secs(20);
     loop {
@@ -254,7 +257,7 @@ async fn a_member_that_must_not_be_alone_waits() {
 /// A member that was down for a long time receives a snapshot.
 #[tokio::test]
 async fn a_member_far_behind_catches_up() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let late = (members.leader(0).await + 1) % 3;
     members.crash(late).await;
@@ -284,7 +287,7 @@ async fn a_member_far_behind_catches_up() {
 /// that the quorum needs are kept (F94).
 #[tokio::test]
 async fn members_are_added_and_removed() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     let more = members.add();
     members.start(more);
@@ -345,7 +348,7 @@ async fn members_are_added_and_removed() {
 /// The only member starts with a new address. A member that is added later reaches it there.
 #[tokio::test]
 async fn the_only_member_may_move() {
-    let mut members = Members::started(1);
+    let mut members = RaftMembers::started(1);
     write(&members.dcs(0), 1).await;
     members.crash(0).await;
     members.configs[0].self_addr = Some(address());
@@ -367,7 +370,7 @@ async fn the_only_member_may_move() {
 /// member with another name does not.
 #[tokio::test]
 async fn a_moved_member_takes_its_former_place() {
-    let mut members = Members::new(3);
+    let mut members = RaftMembers::new(3);
     (0..3).for_each(|member| members.configs[member].name = Some(format!("n{member}")));
     (0..3).for_each(|member| members.start(member));
     write(&members.dcs(0), 1).await;
@@ -409,13 +412,13 @@ async fn a_moved_member_takes_its_former_place() {
 /// The leader of the store reports who added or removed a member.
 #[tokio::test]
 async fn changes_of_the_members_are_told() {
-    let members = Members::started(1);
+    let members = RaftMembers::started(1);
     write(&members.dcs(0), 1).await;
     let outside = Dcs::connect(&members.client(), keys(), Duration::from_secs(4)).await.unwrap();
     let address = config::Address::parse("127.0.0.9:2222").unwrap();
     outside.admit_store_member(&address).await.unwrap();
     let change = members.get(0).member_change().await;
-    assert_eq!((change.act, change.member.as_str()), (dcs::MemberAct::Admitted, "127.0.0.9:2222"));
+    assert_eq!((change.act, change.member.as_str()), (dcs::MemberAction::Admitted, "127.0.0.9:2222"));
     assert!(change.asker.is_some_and(|asker| asker.starts_with("127.")));
 }
 
@@ -423,7 +426,7 @@ async fn changes_of_the_members_are_told() {
 /// leader.
 #[tokio::test]
 async fn a_lease_outlives_its_holders_deadline() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     let dcs = members.dcs(0);
     let (me, ttl) = (name("n1"), Duration::from_secs(5));
     for round in 0..3 {
@@ -459,7 +462,7 @@ async fn a_lease_outlives_its_holders_deadline() {
 /// A leader of the store that reaches no majority renews no lease: another member may lead already.
 #[tokio::test]
 async fn a_cut_off_leader_renews_nothing() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     let leader = members.leader(0).await;
     let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
     let alone = Dcs::embedded(members.get(leader), keys(), Duration::from_secs(1));
@@ -485,7 +488,7 @@ async fn a_cut_off_leader_renews_nothing() {
 /// The leaders of the store crash again and again, each right after a renewal. The lease does not end.
 #[tokio::test]
 async fn a_lease_outlives_many_leaders_of_the_store() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     let ttl = Duration::from_secs(3);
     let session = members.dcs(0).open_session(ttl).await.unwrap();
     let began = Moment::now();
@@ -505,11 +508,11 @@ async fn a_lease_outlives_many_leaders_of_the_store() {
 /// Renewals add nothing to the log, and an idle store writes nothing to its disks.
 #[tokio::test]
 async fn idling_writes_nothing() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     write(&members.dcs(0), 1).await;
     members.leader(0).await;
     let StoreConfig::Raft(config) = members.client() else { panic!("no raft") };
-    let bare = BareStore::new(&config).unwrap();
+    let bare = RawStore::new(&config).unwrap();
     let session = members.dcs(0).open_session(Duration::from_secs(60)).await.unwrap();
     let states = || (0..3).map(|member| std::fs::read(members.file(member)).unwrap()).collect::<Vec<_>>();
     until_same(&states).await;
@@ -541,7 +544,7 @@ async fn until_same(states: &impl Fn() -> Vec<Vec<u8>>) {
 /// The store is created only when all members are there. Until then, requests fail in time.
 #[tokio::test]
 async fn a_store_is_founded_by_all_or_not_at_all() {
-    let mut members = Members::new(3);
+    let mut members = RaftMembers::new(3);
     members.start(0);
     members.start(1);
     let early = Dcs::embedded(members.get(0), keys(), Duration::from_millis(700));

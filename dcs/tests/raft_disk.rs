@@ -4,20 +4,20 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::ground::members::{Members, keys};
-use crate::ground::{keep, written};
+use crate::store_fixture::members::{RaftMembers, keys};
+use crate::store_fixture::{keep, written};
 use config::{Address, RaftConfig, Secret};
-use dcs::{Dcs, Embedded, Lsn, Moment, Status, StoreError};
+use dcs::{Dcs, EmbeddedMember, Lsn, Moment, StatusRecord, StoreError};
 
 const MEMBER: &str = "MATRIARCH_TEST_MEMBER";
 
 /// A member in its own process. It is killed when the thread of the test ends.
-struct Process {
+struct MemberProcess {
     child: Option<Child>,
     log: std::path::PathBuf,
 }
 
-impl Process {
+impl MemberProcess {
     /// `blocks`: the largest file that the member may write, in kB.
     fn start(config: &RaftConfig, blocks: Option<u32>) -> Self {
         let partners: Vec<String> = config.partner_addrs.iter().map(ToString::to_string).collect();
@@ -66,7 +66,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         self.kill();
     }
@@ -92,26 +92,26 @@ async fn this_program_is_a_member_when_told_so() {
         min_timeout: Duration::from_millis(300),
         max_timeout: Duration::from_millis(600),
     };
-    match Embedded::start(&config) {
+    match EmbeddedMember::start(&config) {
         Ok(member) => eprintln!("ended: {}", member.ended().await),
         Err(error) => eprintln!("refused: {error}"),
     }
 }
 
-async fn client(members: &Members) -> Dcs {
+async fn client(members: &RaftMembers) -> Dcs {
     Dcs::connect(&members.client(), keys(), Duration::from_secs(10)).await.unwrap()
 }
 
-fn status(lsn: u64) -> Status {
-    Status { optime: Some(Lsn(lsn)), ..Status::default() }
+fn status(lsn: u64) -> StatusRecord {
+    StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }
 }
 
 /// Members are killed with `kill -9`, one or all at once. All confirmed writes are kept.
 #[tokio::test]
 async fn killed_processes_lose_nothing() {
-    let members = Members::new(3);
-    let start = |member: usize| Process::start(&members.configs[member], None);
-    let mut processes: Vec<Process> = (0..3).map(start).collect();
+    let members = RaftMembers::new(3);
+    let start = |member: usize| MemberProcess::start(&members.configs[member], None);
+    let mut processes: Vec<MemberProcess> = (0..3).map(start).collect();
     let dcs = client(&members).await;
     let mut confirmed = 0;
     let mut lsn = 0;
@@ -129,7 +129,7 @@ async fn killed_processes_lose_nothing() {
             let last = status(lsn);
             let writing = dcs.write_status(&last);
             let _ = tokio::time::timeout(Duration::from_millis(2), writing).await;
-            processes.iter_mut().for_each(Process::kill);
+            processes.iter_mut().for_each(MemberProcess::kill);
             (0..3).for_each(|member| processes[member] = start(member));
         } else {
             processes[round % 3].kill();
@@ -144,8 +144,9 @@ async fn killed_processes_lose_nothing() {
 /// leader goes on, it does not know that, but it cannot end the lease.
 #[tokio::test]
 async fn a_leader_that_was_frozen_ends_no_lease() {
-    let members = Members::new(3);
-    let processes: Vec<Process> = members.configs.iter().map(|config| Process::start(config, None)).collect();
+    let members = RaftMembers::new(3);
+    let processes: Vec<MemberProcess> =
+        members.configs.iter().map(|config| MemberProcess::start(config, None)).collect();
     let (dcs, ttl) = (client(&members).await, Duration::from_secs(4));
     let session = dcs.open_session(ttl).await.unwrap();
     let leads = dcs.store_members().await.unwrap().into_iter().find(|row| row.leads).unwrap().address;
@@ -166,8 +167,8 @@ async fn a_leader_that_was_frozen_ends_no_lease() {
 /// If the disk is full, the member exits with a message. All confirmed writes are kept.
 #[tokio::test]
 async fn a_full_disk_ends_the_member() {
-    let members = Members::new(1);
-    let mut process = Process::start(&members.configs[0], Some(2048));
+    let members = RaftMembers::new(1);
+    let mut process = MemberProcess::start(&members.configs[0], Some(2048));
     let dcs = client(&members).await;
     let mut confirmed = 0;
     let big = "x".repeat(60_000);
@@ -186,7 +187,7 @@ async fn a_full_disk_ends_the_member() {
     assert!(log.contains("cannot be written") && log.contains("check the disk"), "{log}");
     process.kill();
     // After the disk has room again, all confirmed writes are there.
-    let _process = Process::start(&members.configs[0], None);
+    let _process = MemberProcess::start(&members.configs[0], None);
     let found = dcs.load().await.unwrap().config.unwrap().value;
     let found = found["lsn"].as_u64().unwrap();
     assert!(found == confirmed || found == confirmed + 1, "{found} after {confirmed}");
@@ -196,14 +197,16 @@ async fn a_full_disk_ends_the_member() {
 /// written. The error says what to do.
 #[tokio::test]
 async fn a_member_refuses_what_it_cannot_trust() {
-    let mut members = Members::started(1);
+    let mut members = RaftMembers::started(1);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
-    let refused = |config: &RaftConfig| match Embedded::start(config) {
+    let refused = |config: &RaftConfig| match EmbeddedMember::start(config) {
         Ok(_) => panic!("it started"),
         Err(error) => error.to_string(),
     };
-    let twice =
-        RaftConfig { self_addr: Some(crate::ground::members::address()), ..members.configs[0].clone() };
+    let twice = RaftConfig {
+        self_addr: Some(crate::store_fixture::members::address()),
+        ..members.configs[0].clone()
+    };
     assert!(refused(&twice).contains("in use by another process"), "{}", refused(&twice));
     members.crash(0).await;
     let file = members.file(0);
@@ -224,7 +227,7 @@ async fn a_member_refuses_what_it_cannot_trust() {
 
     let nowhere = RaftConfig {
         data_dir: "/proc/matriarch".into(),
-        self_addr: Some(crate::ground::members::address()),
+        self_addr: Some(crate::store_fixture::members::address()),
         ..members.configs[0].clone()
     };
     assert!(refused(&nowhere).contains("/proc/matriarch"));

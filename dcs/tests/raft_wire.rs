@@ -5,13 +5,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::ground::members::{self, Members, keys};
-use crate::ground::{Follower, written};
+use crate::store_fixture::members::{self, RaftMembers, keys};
+use crate::store_fixture::{Follower, written};
 use config::{Address, RaftConfig, Secret, StoreConfig};
-use dcs::{Dcs, Embedded, Lsn, Status, StoreError};
+use dcs::{Dcs, EmbeddedMember, Lsn, StatusRecord, StoreError};
 
-fn status(lsn: u64) -> Status {
-    Status { optime: Some(Lsn(lsn)), ..Status::default() }
+fn status(lsn: u64) -> StatusRecord {
+    StatusRecord { optime: Some(Lsn(lsn)), ..StatusRecord::default() }
 }
 
 fn pour(address: &Address, bytes: &[u8]) {
@@ -31,7 +31,7 @@ fn pour(address: &Address, bytes: &[u8]) {
 /// Invalid data closes only its own connection. The store continues.
 #[tokio::test]
 async fn garbage_ends_its_connection_only() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     let dcs = members.dcs(0);
     written(|| async { dcs.write_status(&status(1)).await }).await;
     let hello =
@@ -71,7 +71,7 @@ async fn load(config: StoreConfig) -> Result<(), StoreError> {
 /// Members and clients with a wrong password are refused, and the error says so.
 #[tokio::test]
 async fn a_wrong_password_opens_nothing() {
-    let mut members = Members::started(1);
+    let mut members = RaftMembers::started(1);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     load(members.client()).await.unwrap();
     let wrong = load(with_password(members.client(), Some("another"))).await;
@@ -92,7 +92,7 @@ async fn a_wrong_password_opens_nothing() {
 /// F93: two stores that were created separately never join.
 #[tokio::test]
 async fn two_stores_never_mix() {
-    let (one, mut other) = (Members::started(1), Members::started(1));
+    let (one, mut other) = (RaftMembers::started(1), RaftMembers::started(1));
     written(|| async { one.dcs(0).write_status(&status(1)).await }).await;
     written(|| async { other.dcs(0).write_status(&status(2)).await }).await;
     // Name the first store as a partner of the second one, and restart that.
@@ -107,7 +107,7 @@ async fn two_stores_never_mix() {
 /// The store refuses a member that runs on a copy of another member's directory.
 #[tokio::test]
 async fn a_copied_directory_is_refused() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     let copy = members.add();
     members.crash(2).await;
@@ -125,7 +125,7 @@ async fn a_copied_directory_is_refused() {
 /// of another authority.
 #[tokio::test]
 async fn certificates_are_checked_both_ways() {
-    let mut members = Members::new(3);
+    let mut members = RaftMembers::new(3);
     let authority = members::authority();
     for member in 0..3 {
         let host = members.address(member).host;
@@ -149,11 +149,11 @@ async fn certificates_are_checked_both_ways() {
 /// Without a password and certificates, the store may listen on loopback only.
 #[tokio::test]
 async fn an_open_store_stays_on_loopback() {
-    let mut members = Members::new(1);
+    let mut members = RaftMembers::new(1);
     members.configs[0].password = None;
     let mut open = members.configs[0].clone();
     open.bind_addr = Some(Address { host: "0.0.0.0".to_owned(), port: members.address(0).port });
-    let refused = Embedded::start(&open).err().unwrap().to_string();
+    let refused = EmbeddedMember::start(&open).err().unwrap().to_string();
     assert!(refused.contains("raft.password"), "{refused}");
     members.start(0);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
@@ -161,8 +161,8 @@ async fn an_open_store_stays_on_loopback() {
 
 /// Many connections without the password do not block a client that knows it.
 #[tokio::test]
-async fn strangers_take_no_places() {
-    let members = Members::started(1);
+async fn unauthenticated_connections_do_not_block_members() {
+    let members = RaftMembers::started(1);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     let address = members.address(0);
     let connect = || TcpStream::connect((address.host.as_str(), address.port)).unwrap();
@@ -182,7 +182,7 @@ async fn strangers_take_no_places() {
 /// password is refused.
 #[tokio::test]
 async fn the_password_changes_while_the_store_runs() {
-    let mut members = Members::started(3);
+    let mut members = RaftMembers::started(3);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     let old = members.client();
     let new = with_password(members.client(), Some("the new one"));
@@ -214,7 +214,7 @@ async fn the_password_changes_while_the_store_runs() {
 /// If a password is withdrawn, connections that used it are closed, for example a watch.
 #[tokio::test]
 async fn a_withdrawn_password_ends_its_connections() {
-    let mut members = Members::started(1);
+    let mut members = RaftMembers::started(1);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     let outside = Dcs::connect(&members.client(), keys(), Duration::from_secs(2)).await.unwrap();
     let mut follower = Follower::new(&outside);
@@ -228,7 +228,7 @@ async fn a_withdrawn_password_ends_its_connections() {
 /// client without a name learns it.
 #[tokio::test]
 async fn a_password_is_for_one_cluster() {
-    let mut members = Members::new(3);
+    let mut members = RaftMembers::new(3);
     // The third is a witness.
     (0..2).for_each(|member| members.configs[member].scope = Some("demo".to_owned()));
     (0..3).for_each(|member| members.start(member));
@@ -263,7 +263,7 @@ async fn another_version_is_told() {
             open.push(stream);
         }
     });
-    let StoreConfig::Raft(client) = Members::new(1).client() else { panic!("no raft") };
+    let StoreConfig::Raft(client) = RaftMembers::new(1).client() else { panic!("no raft") };
     let partner_addrs = vec![Address { host: "127.0.0.1".to_owned(), port }];
     let told = load(StoreConfig::Raft(RaftConfig { partner_addrs, ..client })).await;
     assert!(told.as_ref().is_err_and(|why| why.to_string().contains("speaks version 1")), "{told:?}");
@@ -272,7 +272,7 @@ async fn another_version_is_told() {
 /// The configuration of a removed member is refused until that member is added again.
 #[tokio::test]
 async fn the_configuration_of_a_removed_member_opens_nothing() {
-    let members = Members::started(3);
+    let members = RaftMembers::started(3);
     written(|| async { members.dcs(0).write_status(&status(1)).await }).await;
     let gone = (members.leader(0).await + 1) % 3;
     let stays = (gone + 1) % 3;
@@ -292,7 +292,7 @@ async fn the_configuration_of_a_removed_member_opens_nothing() {
 #[tokio::test]
 async fn a_member_alone_has_a_password_of_its_own() {
     use std::os::unix::fs::PermissionsExt;
-    let mut members = Members::new(1);
+    let mut members = RaftMembers::new(1);
     let file = members.configs[0].data_dir.join("password");
     members.configs[0].password = None;
     members.configs[0].password_file = Some(file.clone());

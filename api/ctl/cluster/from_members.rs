@@ -8,19 +8,19 @@ use futures::future::join_all;
 use http::Method;
 use serde_json::Value;
 
-use crate::cluster::members::{Entry, Place, Roster};
-use crate::cluster::rest::Rest;
+use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
+use crate::cluster::rest::MemberClient;
 use crate::output::retrying;
 
 /// Timeout for the status of a member.
 const MEMBER: Duration = Duration::from_secs(2);
 
 /// Replaces the last known state of each member by its own answer.
-pub async fn correct(rest: &Rest, roster: &mut Roster) {
-    let said = join_all(roster.members.iter().map(|member| word(rest, member))).await;
+pub async fn correct(rest: &MemberClient, member_list: &mut MemberList) {
+    let said = join_all(member_list.members.iter().map(|member| word(rest, member))).await;
     let at = |said: &Value, key: &str| said.pointer(key).and_then(Value::as_u64).map(Lsn);
     let end = said.iter().flatten().filter_map(|said| at(said, "/xlog/location")).max();
-    for (member, said) in roster.members.iter_mut().zip(&said) {
+    for (member, said) in member_list.members.iter_mut().zip(&said) {
         let Some(said) = said else {
             silent(member);
             continue;
@@ -44,7 +44,7 @@ pub async fn correct(rest: &Rest, roster: &mut Roster) {
         member.timeline = timeline.and_then(|timeline| u32::try_from(timeline).ok());
         let place = |key: &str| {
             let known = at(said, key).filter(|lsn| *lsn != Lsn(0));
-            (!leads).then(|| Place(known.map(|lsn| (lsn.to_string(), end.unwrap_or(lsn).ahead_of(lsn)))))
+            (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), end.unwrap_or(lsn).ahead_of(lsn)))))
         };
         (member.receive, member.replay) =
             (place("/xlog/received_location"), place("/xlog/replayed_location"));
@@ -53,17 +53,18 @@ pub async fn correct(rest: &Rest, roster: &mut Roster) {
 }
 
 /// Returns the member at this URL from its own status. `None` if no member answers there.
-pub async fn alone(rest: &Rest, url: &str) -> Option<Entry> {
-    let unnamed = Entry { api_url: Some(url.to_owned()), role: "unknown".to_owned(), ..Entry::default() };
+pub async fn alone(rest: &MemberClient, url: &str) -> Option<ListedMember> {
+    let unnamed =
+        ListedMember { api_url: Some(url.to_owned()), role: "unknown".to_owned(), ..ListedMember::default() };
     let answer = rest.ask(url, Method::GET, "patroni", None, MEMBER).await.ok()?;
     let said: Value = serde_json::from_str(&answer.body).ok()?;
     let text = |key: &str| said.pointer(key).and_then(Value::as_str).map(str::to_owned);
-    Some(Entry { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
+    Some(ListedMember { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
 }
 
 /// Adds data that is not in the store: the progress of a copy, and actions that fail repeatedly.
-pub async fn complete(rest: &Rest, roster: &mut Roster) {
-    let asked = roster.members.iter_mut().map(|member| async {
+pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
+    let asked = member_list.members.iter_mut().map(|member| async {
         let said = word(rest, member).await;
         let own = |key: &str| said.as_ref().and_then(|said| said.get("patroni")?.get(key));
         let copying = own("copying").filter(|_| member.state == "creating replica");
@@ -74,7 +75,7 @@ pub async fn complete(rest: &Rest, roster: &mut Roster) {
 }
 
 /// Returns the status that a member reports.
-async fn word(rest: &Rest, member: &Entry) -> Option<Value> {
+async fn word(rest: &MemberClient, member: &ListedMember) -> Option<Value> {
     let answer = rest.ask(member.api_url.as_deref()?, Method::GET, "patroni", None, MEMBER).await.ok()?;
     let said: Value = serde_json::from_str(&answer.body).ok()?;
     // Ignore the answer if another member now uses this URL.
@@ -84,10 +85,10 @@ async fn word(rest: &Rest, member: &Entry) -> Option<Value> {
 
 /// Marks a member that does not answer. Its last known role may be wrong, so it no longer counts as
 /// leader.
-fn silent(member: &mut Entry) {
+fn silent(member: &mut ListedMember) {
     if member.leads() {
         member.role.push('?');
     }
     member.state = format!("no answer (was {})", member.state);
-    (member.receive, member.replay, member.position) = (Some(Place(None)), Some(Place(None)), None);
+    (member.receive, member.replay, member.position) = (Some(LsnAndLag(None)), Some(LsnAndLag(None)), None);
 }

@@ -7,24 +7,24 @@ use api::status::Retrying;
 use dcs::{ClusterView, Initialize, Lsn, Member, SystemId};
 use serde_json::Value;
 
-use crate::cluster::Seen;
+use crate::cluster::ClusterSnapshot;
 
 /// The members and state of a cluster.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Roster {
+pub struct MemberList {
     /// The system identifier or another text for the title.
     pub identity: String,
     /// The members, sorted by name.
-    pub members: Vec<Entry>,
+    pub members: Vec<ListedMember>,
     /// True if automatic failover is disabled.
     pub pause: bool,
     /// A scheduled switchover.
-    pub switchover: Option<Scheduled>,
+    pub switchover: Option<ScheduledSwitchover>,
 }
 
 /// A scheduled switchover.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Scheduled {
+pub struct ScheduledSwitchover {
     /// The time, as ISO 8601.
     pub at: String,
     /// The current leader.
@@ -35,7 +35,7 @@ pub struct Scheduled {
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Entry {
+pub struct ListedMember {
     /// The name.
     pub name: String,
     /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
@@ -59,11 +59,11 @@ pub struct Entry {
     /// The tags.
     pub tags: BTreeMap<String, Value>,
     /// The received position and its lag; `None` for the leader.
-    pub receive: Option<Place>,
+    pub receive: Option<LsnAndLag>,
     /// The replayed position and its lag.
-    pub replay: Option<Place>,
+    pub replay: Option<LsnAndLag>,
     /// The higher of both positions.
-    pub position: Option<Place>,
+    pub position: Option<LsnAndLag>,
     /// The progress while it copies another member. Only the member itself knows this.
     pub copying: Option<String>,
     /// Actions that fail repeatedly. Only the member itself knows this.
@@ -74,9 +74,9 @@ pub struct Entry {
 
 /// A WAL position and its lag behind the leader. `None` inside means "unknown".
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place(pub Option<(String, u64)>);
+pub struct LsnAndLag(pub Option<(String, u64)>);
 
-impl Entry {
+impl ListedMember {
     /// True if this member is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
@@ -84,12 +84,12 @@ impl Entry {
     }
 }
 
-impl Roster {
+impl MemberList {
     /// Reads the members from the store's records.
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
         let settings = view.config.as_ref().map(|config| &config.value);
-        let modes = Modes::read(settings);
+        let modes = ClusterModes::read(settings);
         let leader = view.leader.as_ref().map(|leader| leader.name.as_str());
         let optime = view.status.optime.unwrap_or_default();
         let members = view.members.iter().map(|(name, member)| {
@@ -113,7 +113,7 @@ impl Roster {
             pause: modes.pause,
             switchover: view.failover.as_ref().and_then(|failover| {
                 let wanted = &failover.value;
-                wanted.scheduled_at.as_ref().map(|at| Scheduled {
+                wanted.scheduled_at.as_ref().map(|at| ScheduledSwitchover {
                     at: api::wall_clock::schedule(at).map_or_else(|_| at.clone(), |(_, text)| text),
                     from: wanted.leader.clone(),
                     to: wanted.candidate.clone(),
@@ -132,7 +132,7 @@ impl Roster {
             members: members.into_iter().flatten().map(entry_from_json).collect(),
             pause: body.get("pause").and_then(Value::as_bool).unwrap_or(false),
             switchover: body.get("scheduled_switchover").and_then(|wanted| {
-                Some(Scheduled {
+                Some(ScheduledSwitchover {
                     at: text(wanted, "at")?,
                     from: text(wanted, "from"),
                     to: text(wanted, "to"),
@@ -143,20 +143,20 @@ impl Roster {
 
     /// Returns the leader.
     #[must_use]
-    pub fn leader(&self) -> Option<&Entry> {
+    pub fn leader(&self) -> Option<&ListedMember> {
         self.members.iter().find(|member| member.leads())
     }
 
     /// Returns the member with this name.
     #[must_use]
-    pub fn member(&self, name: &str) -> Option<&Entry> {
+    pub fn member(&self, name: &str) -> Option<&ListedMember> {
         self.members.iter().find(|member| member.name == name)
     }
 }
 
 /// The cluster's modes, which change the behaviour of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Modes {
+pub struct ClusterModes {
     /// True if `pause` is on.
     pub pause: bool,
     /// True if `synchronous_mode` is on or quorum.
@@ -167,7 +167,7 @@ pub struct Modes {
     pub standby_cluster: bool,
 }
 
-impl Modes {
+impl ClusterModes {
     /// Reads the modes from the dynamic configuration. As in Patroni, `on`, `yes` and `1` mean
     /// true.
     #[must_use]
@@ -205,14 +205,14 @@ fn is_synchronous(view: &ClusterView, name: &str) -> bool {
     })
 }
 
-fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> Entry {
+fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> ListedMember {
     let (host, port) = member.conn_url.as_deref().and_then(address).unzip();
     let place = |lsn: Option<Lsn>| {
         let known = lsn.filter(|lsn| *lsn != Lsn(0));
-        (!leads).then(|| Place(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
+        (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
     };
     let replication = member.replication_state.as_deref().filter(|_| role != "leader");
-    Entry {
+    ListedMember {
         name: name.to_owned(),
         role: role.to_owned(),
         state: replication.filter(|state| !state.is_empty()).unwrap_or(&member.state).to_owned(),
@@ -242,15 +242,15 @@ fn scheduled_restart(value: &Value) -> Option<(String, Option<String>)> {
     Some((schedule, value.get("postgres_version").and_then(Value::as_str).map(str::to_owned)))
 }
 
-fn entry_from_json(member: &Value) -> Entry {
+fn entry_from_json(member: &Value) -> ListedMember {
     let text = |key: &str| member.get(key).and_then(Value::as_str).map(str::to_owned);
     let place = |location: &str| {
         let lsn = member.get(format!("{location}lsn"))?.as_str()?.to_owned();
         let lag = member.get(format!("{location}lag")).and_then(Value::as_u64);
-        Some(Place((lsn != "unknown").then_some((lsn, lag.unwrap_or_default()))))
+        Some(LsnAndLag((lsn != "unknown").then_some((lsn, lag.unwrap_or_default()))))
     };
     let reasons = member.get("pending_restart_reason").and_then(Value::as_object);
-    Entry {
+    ListedMember {
         name: text("name").unwrap_or_default(),
         role: text("role").unwrap_or_default(),
         state: text("state").unwrap_or_default(),
@@ -300,8 +300,8 @@ pub fn address(url: &str) -> Option<(String, Option<u16>)> {
 }
 
 /// Returns the members with a REST URL, the leader first.
-pub fn leader_first(seen: &Seen) -> impl Iterator<Item = &Entry> {
-    let members = &seen.roster.members;
+pub fn leader_first(seen: &ClusterSnapshot) -> impl Iterator<Item = &ListedMember> {
+    let members = &seen.member_list.members;
     let leads = |leads: bool| {
         members.iter().filter(move |member| member.leads() == leads && member.api_url.is_some())
     };

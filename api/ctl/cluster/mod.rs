@@ -14,15 +14,15 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use dcs::{ClusterView, Dcs, Failover, HistoryRow, Initialize, Keys, Moment, Revision, StoreMember};
+use dcs::{ClusterKeys, ClusterView, Dcs, Failover, HistoryRow, Initialize, Moment, Revision, StoreMember};
 use http::Method;
 use serde_json::Value;
 
 use crate::output::prompt::note;
 
-use crate::cluster::members::{Modes, Roster};
-use crate::cluster::rest::Rest;
-use crate::cluster::settings::Settings;
+use crate::cluster::members::{ClusterModes, MemberList};
+use crate::cluster::rest::MemberClient;
+use crate::cluster::settings::CtlSettings;
 use crate::output::time;
 
 /// Timeout of the store.
@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const LOOP_WAIT: Duration = Duration::from_secs(10);
 
 /// The connections to one cluster.
-pub struct Reach {
+pub struct ClusterAccess {
     cluster: String,
     store: Dcs,
     place: String,
@@ -50,28 +50,28 @@ pub struct Reach {
     gone: Cell<Option<Moment>>,
     /// True if a message already said that the store does not know the cluster.
     told: Cell<bool>,
-    rest: Rest,
+    rest: MemberClient,
     urls: Vec<String>,
 }
 
 /// The state of a cluster at one time.
 #[derive(Debug)]
-pub struct Seen {
+pub struct ClusterSnapshot {
     /// The members.
-    pub roster: Roster,
+    pub member_list: MemberList,
     /// The modes that change the behaviour of commands.
-    pub modes: Modes,
+    pub modes: ClusterModes,
     /// The maximum time until members read the store again.
     pub loop_wait: Duration,
     view: Option<ClusterView>,
 }
 
-impl Seen {
+impl ClusterSnapshot {
     fn of(view: ClusterView) -> Self {
         let settings = view.config.as_ref().map(|config| &config.value);
         Self {
-            roster: Roster::from_view(&view),
-            modes: Modes::read(settings),
+            member_list: MemberList::from_view(&view),
+            modes: ClusterModes::read(settings),
             loop_wait: loop_wait(settings),
             view: Some(view),
         }
@@ -113,7 +113,7 @@ fn loop_wait(settings: Option<&Value>) -> Duration {
     seconds.and_then(|s| Duration::try_from_secs_f64(s).ok()).unwrap_or(LOOP_WAIT)
 }
 
-impl Reach {
+impl ClusterAccess {
     /// The cluster's records in the store.
     #[must_use]
     pub fn store(&self) -> &Dcs {
@@ -144,14 +144,14 @@ impl Reach {
     ///
     /// # Errors
     /// If there is no cluster name, or a certificate cannot be used.
-    pub async fn open(settings: &Settings, cluster: Option<&str>) -> anyhow::Result<Self> {
+    pub async fn open(settings: &CtlSettings, cluster: Option<&str>) -> anyhow::Result<Self> {
         let Some(cluster) = cluster.or(settings.scope.as_deref()) else {
             bail!("which cluster? name it, or give a configuration file with scope: NAME (-c FILE)");
         };
         let patience = if settings.urls.is_empty() { STORE } else { STORE_OR_MEMBER };
-        let keys = Keys::new(&settings.namespace, cluster);
+        let keys = ClusterKeys::new(&settings.namespace, cluster);
         let store = Dcs::connect(&settings.store, keys, patience).await?;
-        let rest = Rest::new(&settings.client)?;
+        let rest = MemberClient::new(&settings.client)?;
         if let Some(secret) = &settings.secret {
             rest.show_secret(secret);
         }
@@ -175,7 +175,7 @@ impl Reach {
 
     /// The client for the members' REST API.
     #[must_use]
-    pub fn rest(&self) -> &Rest {
+    pub fn rest(&self) -> &MemberClient {
         &self.rest
     }
 
@@ -204,14 +204,14 @@ impl Reach {
     ///
     /// # Errors
     /// If neither the store nor a member answers.
-    pub async fn look(&self) -> anyhow::Result<Seen> {
+    pub async fn look(&self) -> anyhow::Result<ClusterSnapshot> {
         let failed = if self.gone.get().is_some_and(is_recent) {
             anyhow::anyhow!("cluster {} could not be read at {}", self.cluster, self.place)
         } else {
             match self.view().await {
                 Ok(view) => {
                     self.gone.set(None);
-                    return Ok(Seen::of(view));
+                    return Ok(ClusterSnapshot::of(view));
                 }
                 Err(failed) => failed,
             }
@@ -250,13 +250,17 @@ impl Reach {
 
     /// Shows members that have not reached the store since they started. They do not know the
     /// others.
-    fn only(&self, members: Vec<members::Entry>, failed: &anyhow::Error) -> Seen {
+    fn only(&self, members: Vec<members::ListedMember>, failed: &anyhow::Error) -> ClusterSnapshot {
         if self.store_is_gone() {
             note(format!("{failed:#}; the members below have not reached it since they started"));
         }
-        Seen {
-            roster: Roster { identity: "store unreachable".to_owned(), members, ..Roster::default() },
-            modes: Modes::default(),
+        ClusterSnapshot {
+            member_list: MemberList {
+                identity: "store unreachable".to_owned(),
+                members,
+                ..MemberList::default()
+            },
+            modes: ClusterModes::default(),
             loop_wait: LOOP_WAIT,
             view: None,
         }
@@ -264,7 +268,12 @@ impl Reach {
 
     /// Uses the member list of one member with its age, and updates it with the answers of all
     /// members.
-    async fn ask_about(&self, url: &str, body: &Value, failed: &anyhow::Error) -> anyhow::Result<Seen> {
+    async fn ask_about(
+        &self,
+        url: &str,
+        body: &Value,
+        failed: &anyhow::Error,
+    ) -> anyhow::Result<ClusterSnapshot> {
         let ask = async |endpoint| {
             let asked = self.rest.ask(url, Method::GET, endpoint, None, MEMBER).await;
             asked.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok())
@@ -276,14 +285,14 @@ impl Reach {
             let when = age.map_or(String::new(), |age| format!(", as the store said {} ago", time::age(age)));
             note(format!("{failed:#}; {url} listed the members{when}, and this is what each member reports"));
         }
-        let mut roster = Roster::from_json(body);
+        let mut member_list = MemberList::from_json(body);
         if let Some(age) = age.filter(|age| *age >= OLD) {
-            roster.identity = format!("store unreachable for {}", time::age(age));
+            member_list.identity = format!("store unreachable for {}", time::age(age));
         }
-        from_members::correct(&self.rest, &mut roster).await;
-        Ok(Seen {
-            roster,
-            modes: Modes::read(settings.as_ref()),
+        from_members::correct(&self.rest, &mut member_list).await;
+        Ok(ClusterSnapshot {
+            member_list,
+            modes: ClusterModes::read(settings.as_ref()),
             loop_wait: loop_wait(settings.as_ref()),
             view: None,
         })

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::cluster::members::leader_first;
-use crate::cluster::{Reach, Seen, select};
+use crate::cluster::{ClusterAccess, ClusterSnapshot, select};
 use crate::output::prompt::note;
 
 /// Timeout of a request.
@@ -18,11 +18,17 @@ const SOON: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If nothing was changed.
-pub async fn send(reach: &Reach, seen: &Seen, key: &str, value: &Value, what: &str) -> anyhow::Result<()> {
+pub async fn send(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    key: &str,
+    value: &Value,
+    what: &str,
+) -> anyhow::Result<()> {
     let body = json!({ key: value });
     for member in leader_first(seen) {
         let url = select::api_url(member)?;
-        match reach.rest().ask(url, Method::PATCH, "config", Some(&body), SOON).await {
+        match access.rest().ask(url, Method::PATCH, "config", Some(&body), SOON).await {
             Err(error) => note(format!("Member {} is not accessible: {error}", member.name)),
             Ok(answer) if answer.code == 200 => return Ok(()),
             Ok(answer) => {

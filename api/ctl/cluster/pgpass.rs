@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use crate::output::prompt::note;
 
 /// The login to find: host, port, database, user.
-pub type Login<'a> = [&'a str; 4];
+pub type PgpassKey<'a> = [&'a str; 4];
 
 /// Returns the password for a login from the user's file: `PGPASSFILE`, otherwise `~/.pgpass`.
 #[must_use]
-pub fn password(login: Login<'_>) -> Option<String> {
+pub fn password(login: PgpassKey<'_>) -> Option<String> {
     let named = std::env::var_os("PGPASSFILE").filter(|file| !file.is_empty()).map(PathBuf::from);
     let usual = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".pgpass"));
     in_file(&named.or_else(usual)?, login)
 }
 
-fn in_file(file: &Path, login: Login<'_>) -> Option<String> {
+fn in_file(file: &Path, login: PgpassKey<'_>) -> Option<String> {
     let about = std::fs::metadata(file).ok()?;
     let ignored = if !about.is_file() {
         "it is no plain file"
@@ -30,7 +30,7 @@ fn in_file(file: &Path, login: Login<'_>) -> Option<String> {
     None
 }
 
-fn find(text: &str, login: Login<'_>) -> Option<String> {
+fn find(text: &str, login: PgpassKey<'_>) -> Option<String> {
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.find_map(|line| login.into_iter().try_fold(line, rest_if_fits).map(|password| field(password).0))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dcs::ClusterView;
 
-use crate::cluster::Reach;
+use crate::cluster::ClusterAccess;
 use crate::output::prompt::note;
 use crate::output::time;
 
@@ -15,13 +15,13 @@ use crate::output::time;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Waits for `work` and prints the changes in the meantime.
-pub async fn shown<T>(reach: &Reach, work: impl Future<Output = T>) -> T {
+pub async fn shown<T>(access: &ClusterAccess, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
-    let mut before: Option<Picture> = None;
+    let mut before: Option<ClusterProgress> = None;
     loop {
         tokio::select! {
             done = &mut work => return done,
-            now = look(reach) => {
+            now = look(access) => {
                 let Some(now) = now else { continue };
                 if let Some(before) = &before {
                     now.since(before).into_iter().for_each(|line| note(format!("{} {line}", time::stamp(false))));
@@ -32,19 +32,19 @@ pub async fn shown<T>(reach: &Reach, work: impl Future<Output = T>) -> T {
     }
 }
 
-async fn look(reach: &Reach) -> Option<Picture> {
+async fn look(access: &ClusterAccess) -> Option<ClusterProgress> {
     tokio::time::sleep(PAUSE).await;
     // Ignore errors, because the store may be unreachable for a moment.
-    reach.view().await.ok().map(|view| Picture::of(&view))
+    access.view().await.ok().map(|view| ClusterProgress::of(&view))
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Picture {
+struct ClusterProgress {
     leader: Option<String>,
     members: BTreeMap<String, (String, String)>,
 }
 
-impl Picture {
+impl ClusterProgress {
     fn of(view: &ClusterView) -> Self {
         let members =
             view.members.iter().map(|(name, m)| (name.to_string(), (m.role.clone(), m.state.clone())));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::client::{AskError, Client, ClientSettings};
+use api::client::{CallError, ClientSettings, RestClient};
 use api::tls::TlsError;
 use config::Secret;
 use http::Method;
@@ -10,14 +10,14 @@ use serde_json::Value;
 
 /// The answer of a member.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct MemberResponse {
     /// HTTP status code.
     pub code: u16,
     /// The body as text.
     pub body: String,
 }
 
-impl Answer {
+impl MemberResponse {
     /// Returns what the user can do if the member denied access; otherwise an empty text. It is
     /// added to the error message.
     #[must_use]
@@ -36,7 +36,7 @@ impl Answer {
 }
 
 /// Formats a refusal with its solution: `401: not authenticated; …`.
-impl std::fmt::Display for Answer {
+impl std::fmt::Display for MemberResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}{}", self.code, self.body.trim(), self.advice())
     }
@@ -50,19 +50,19 @@ pub enum RestError {
     Url(String),
     /// The request failed.
     #[error(transparent)]
-    Ask(#[from] AskError),
+    Ask(#[from] CallError),
 }
 
 /// A client for the members, with the login and certificates from the configuration.
-pub struct Rest(Client);
+pub struct MemberClient(RestClient);
 
-impl Rest {
+impl MemberClient {
     /// Creates the client.
     ///
     /// # Errors
     /// [`TlsError`] with the file that cannot be used.
     pub fn new(settings: &ClientSettings) -> Result<Self, TlsError> {
-        Client::new(settings).map(Self)
+        RestClient::new(settings).map(Self)
     }
 
     /// Sends the members' secret with each protected call. Users who can read it in the store or on
@@ -82,10 +82,10 @@ impl Rest {
         endpoint: &str,
         body: Option<&Value>,
         deadline: Duration,
-    ) -> Result<Answer, RestError> {
+    ) -> Result<MemberResponse, RestError> {
         let url = at(api_url, endpoint).ok_or_else(|| RestError::Url(api_url.to_owned()))?;
         let answer = self.0.ask(method.as_str(), &url, body, deadline).await?;
-        Ok(Answer { code: answer.code, body: answer.text() })
+        Ok(MemberResponse { code: answer.code, body: answer.text() })
     }
 }
 

@@ -2,20 +2,24 @@
 
 use anyhow::bail;
 
-use crate::cli::Role;
-use crate::cluster::members::{Entry, Roster};
+use crate::cli::RoleArg;
+use crate::cluster::members::{ListedMember, MemberList};
 use crate::output::prompt::{self, note};
 
 /// Returns all members with `role`, sorted by name.
 #[must_use]
-pub fn with_role(roster: &Roster, role: Role) -> Vec<&Entry> {
-    let leader = roster.leader();
+pub fn with_role(member_list: &MemberList, role: RoleArg) -> Vec<&ListedMember> {
+    let leader = member_list.leader();
     match role {
-        Role::Any => roster.members.iter().collect(),
-        Role::Replica | Role::Standby => roster.members.iter().filter(|member| !member.leads()).collect(),
-        Role::Leader => leader.into_iter().collect(),
-        Role::Primary => leader.into_iter().filter(|leader| leader.role != "standby_leader").collect(),
-        Role::StandbyLeader => leader.into_iter().filter(|leader| leader.role == "standby_leader").collect(),
+        RoleArg::Any => member_list.members.iter().collect(),
+        RoleArg::Replica | RoleArg::Standby => {
+            member_list.members.iter().filter(|member| !member.leads()).collect()
+        }
+        RoleArg::Leader => leader.into_iter().collect(),
+        RoleArg::Primary => leader.into_iter().filter(|leader| leader.role != "standby_leader").collect(),
+        RoleArg::StandbyLeader => {
+            leader.into_iter().filter(|leader| leader.role == "standby_leader").collect()
+        }
     }
 }
 
@@ -24,18 +28,20 @@ pub fn with_role(roster: &Roster, role: Role) -> Vec<&Entry> {
 /// # Errors
 /// If there is no such member.
 pub fn one<'a>(
-    roster: &'a Roster,
+    member_list: &'a MemberList,
     cluster: &str,
-    role: Option<Role>,
+    role: Option<RoleArg>,
     name: Option<&str>,
-) -> anyhow::Result<&'a Entry> {
+) -> anyhow::Result<&'a ListedMember> {
     let found = match name {
-        Some(name) => roster.member(name),
-        None => with_role(roster, role.unwrap_or(Role::Leader)).into_iter().next(),
+        Some(name) => member_list.member(name),
+        None => with_role(member_list, role.unwrap_or(RoleArg::Leader)).into_iter().next(),
     };
     match (found, name) {
         (Some(found), _) => Ok(found),
-        (None, Some(name)) => bail!("Can not find a suitable member: {}", unknown(roster, cluster, name)),
+        (None, Some(name)) => {
+            bail!("Can not find a suitable member: {}", unknown(member_list, cluster, name))
+        }
         (None, None) if role.is_none() => {
             bail!(
                 "Can not find a suitable member: cluster {cluster} has no leader now; choose one with --member"
@@ -53,17 +59,17 @@ pub fn one<'a>(
 /// # Errors
 /// If no member is left, or a name is unknown.
 pub fn named<'a>(
-    roster: &'a Roster,
+    member_list: &'a MemberList,
     cluster: &str,
     names: &[String],
-    role: Role,
-) -> anyhow::Result<Vec<&'a Entry>> {
-    if roster.members.is_empty() {
+    role: RoleArg,
+) -> anyhow::Result<Vec<&'a ListedMember>> {
+    if member_list.members.is_empty() {
         bail!("cluster {cluster} has no members in this store: check its name, and the store's address");
     }
-    let fitting = with_role(roster, role);
-    if let Some(stranger) = names.iter().find(|name| roster.member(name).is_none()) {
-        bail!("{}", unknown(roster, cluster, stranger));
+    let fitting = with_role(member_list, role);
+    if let Some(stranger) = names.iter().find(|name| member_list.member(name).is_none()) {
+        bail!("{}", unknown(member_list, cluster, stranger));
     }
     if names.is_empty() && fitting.is_empty() {
         bail!("{cluster} cluster doesn't have any members with this role; see matriarchctl list");
@@ -71,9 +77,10 @@ pub fn named<'a>(
     if names.is_empty() {
         return Ok(fitting);
     }
-    let named = roster.members.iter().filter(|member| names.contains(&member.name));
-    let (meant, others): (Vec<&Entry>, Vec<&Entry>) = named.partition(|member| fitting.contains(member));
-    for Entry { name, role, .. } in others {
+    let named = member_list.members.iter().filter(|member| names.contains(&member.name));
+    let (meant, others): (Vec<&ListedMember>, Vec<&ListedMember>) =
+        named.partition(|member| fitting.contains(member));
+    for ListedMember { name, role, .. } in others {
         note(format!("{name} has not the role that was asked for, it is {role}: left out"));
     }
     if meant.is_empty() {
@@ -86,7 +93,7 @@ pub fn named<'a>(
 ///
 /// # Errors
 /// If the user does not confirm.
-pub fn agreed(members: &[&Entry], force: bool, action: &str) -> anyhow::Result<()> {
+pub fn agreed(members: &[&ListedMember], force: bool, action: &str) -> anyhow::Result<()> {
     let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
     let question = format!("Are you sure you want to {action} members {}?", names.join(", "));
     if force || prompt::confirm(&question)? {
@@ -99,7 +106,7 @@ pub fn agreed(members: &[&Entry], force: bool, action: &str) -> anyhow::Result<(
 ///
 /// # Errors
 /// If the member has not published one.
-pub fn api_url(member: &Entry) -> anyhow::Result<&str> {
+pub fn api_url(member: &ListedMember) -> anyhow::Result<&str> {
     match &member.api_url {
         Some(url) => Ok(url),
         None => bail!("{} publishes no api_url: look at its log, it has not finished starting", member.name),
@@ -108,8 +115,8 @@ pub fn api_url(member: &Entry) -> anyhow::Result<&str> {
 
 /// Returns the error message for an unknown member name.
 #[must_use]
-pub fn unknown(roster: &Roster, cluster: &str, name: &str) -> String {
-    let names: Vec<&str> = roster.members.iter().map(|member| member.name.as_str()).collect();
+pub fn unknown(member_list: &MemberList, cluster: &str, name: &str) -> String {
+    let names: Vec<&str> = member_list.members.iter().map(|member| member.name.as_str()).collect();
     if names.is_empty() {
         return format!(
             "{name} is not a member of cluster {cluster}, which has no members: check the name of the cluster"

@@ -7,11 +7,11 @@ use api::client::ClientSettings;
 use api::tls::{ClientFiles, VerifyServer};
 use config::{CtlConfig, Secret, StoreConfig};
 
-use crate::cli::Arguments;
+use crate::cli::CtlArgs;
 
 /// The settings of matriarchctl.
 #[derive(Debug)]
-pub struct Settings {
+pub struct CtlSettings {
     /// The cluster's name, if it is configured.
     pub scope: Option<String>,
     /// The path above the cluster's keys.
@@ -28,12 +28,12 @@ pub struct Settings {
     pub warnings: Vec<String>,
 }
 
-impl Settings {
+impl CtlSettings {
     /// Reads the configuration and applies the command line options.
     ///
     /// # Errors
     /// All problems of the configuration, with their place and solution.
-    pub fn read(arguments: &Arguments) -> anyhow::Result<Self> {
+    pub fn read(arguments: &CtlArgs) -> anyhow::Result<Self> {
         // Our own variable comes first, because a host can have both matriarchctl and patronictl.
         let own = std::env::var_os("MATRIARCHCTL_CONFIG_FILE").filter(|value| !value.is_empty());
         let file = arguments.config_file.clone().or_else(|| own.map(PathBuf::from));

@@ -8,28 +8,28 @@ use clap::Subcommand;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::{Force, Members, Role};
-use crate::cluster::Reach;
-use crate::cluster::members::Entry;
+use crate::cli::{ForceArg, MembersArgs, RoleArg};
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
 use crate::cluster::select;
-use crate::cluster::settings::Settings;
-use crate::commands::maintenance::Tally;
+use crate::cluster::settings::CtlSettings;
+use crate::commands::maintenance::FailureCount;
 use crate::output::prompt::{TYPE, confirm, note, prompt, say};
-use crate::output::{Cell, Format, Sheet};
+use crate::output::{Cell, OutputFormat, OutputTable};
 
 /// Timeout of a member.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What to do with approvals.
 #[derive(Debug, Subcommand)]
-pub enum Approvals {
+pub enum ApprovalsCommand {
     /// Show the requests on the members, who approved them, and which still wait
     List {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
     /// Request an action, which stays valid for one hour: unprotect (switch off the deletion
     /// protection of the member's data directory), lose (let reinit move this directory into the
@@ -55,7 +55,7 @@ pub enum Approvals {
         /// The ticket, or its first digits
         ticket: String,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
 }
 
@@ -63,22 +63,23 @@ pub enum Approvals {
 ///
 /// # Errors
 /// If a member does not answer or refuses.
-pub async fn approvals(settings: &Settings, verb: &Approvals) -> anyhow::Result<()> {
+pub async fn approvals(settings: &CtlSettings, verb: &ApprovalsCommand) -> anyhow::Result<()> {
     match verb {
-        Approvals::List { members, format } => {
-            list(&Reach::open(settings, members.cluster.as_deref()).await?, &members.members, *format).await
+        ApprovalsCommand::List { members, format } => {
+            list(&ClusterAccess::open(settings, members.cluster.as_deref()).await?, &members.members, *format)
+                .await
         }
-        Approvals::Ask { cluster, member, act, reason } => {
-            let reach = Reach::open(settings, Some(cluster)).await?;
-            let seen = reach.look().await?;
-            let member = select::one(&seen.roster, reach.cluster(), None, Some(member))?;
-            ask(&reach, member, &json!({"act": act, "reason": reason})).await
+        ApprovalsCommand::Ask { cluster, member, act, reason } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.look().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            ask(&access, member, &json!({"act": act, "reason": reason})).await
         }
-        Approvals::Agree { cluster, member, ticket, force } => {
-            let reach = Reach::open(settings, Some(cluster)).await?;
-            let seen = reach.look().await?;
-            let member = select::one(&seen.roster, reach.cluster(), None, Some(member))?;
-            agree(&reach, member, ticket, force).await
+        ApprovalsCommand::Agree { cluster, member, ticket, force } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.look().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            agree(&access, member, ticket, force).await
         }
     }
 }
@@ -88,28 +89,28 @@ pub async fn approvals(settings: &Settings, verb: &Approvals) -> anyhow::Result<
 ///
 /// # Errors
 /// If the member does not answer or refuses.
-pub async fn ask(reach: &Reach, member: &Entry, body: &Value) -> anyhow::Result<()> {
-    let request = called(reach, member, Method::POST, "approvals", Some(body), 202).await?;
+pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) -> anyhow::Result<()> {
+    let request = called(access, member, Method::POST, "approvals", Some(body), 202).await?;
     let ticket = text(&request, "ticket");
     if text(&request, "takes") == "confirm" {
-        return agree(reach, member, ticket, &Force { force: false }).await;
+        return agree(access, member, ticket, &ForceArg { force: false }).await;
     }
     say(format!(
         "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
         text(&request, "act"),
         text(&request, "until"),
-        reach.cluster(),
+        access.cluster(),
         member.name,
         ticket.get(..8).unwrap_or(ticket)
     ))
 }
 
-async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let mut tally = Tally::new("asking for approvals");
+async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let mut tally = FailureCount::new("asking for approvals");
     let mut rows = Vec::new();
-    for member in select::named(&seen.roster, reach.cluster(), names, Role::Any)? {
-        let told = called(reach, member, Method::GET, "approvals", None, 200).await;
+    for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
+        let told = called(access, member, Method::GET, "approvals", None, 200).await;
         tally.count(told.is_ok());
         match told {
             Ok(told) => {
@@ -128,10 +129,10 @@ async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
     }
-    let title = format!(" Cluster: {} ({}) ", reach.cluster(), seen.roster.identity);
+    let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
     let columns = ["Member", "Ticket", "Act", "Object", "Takes", "By", "Reason", "Until", "State"];
     let columns = columns.map(str::to_owned).to_vec();
-    say(Sheet { title, columns, rows, sparse: false }.write(format, "\t"))?;
+    say(OutputTable { title, columns, rows, sparse: false }.write(format, "\t"))?;
     tally.end()
 }
 
@@ -141,8 +142,13 @@ fn row(member: &str, request: &Value) -> Vec<Cell> {
     [Cell::text(member)].into_iter().chain(cells).collect()
 }
 
-async fn agree(reach: &Reach, member: &Entry, ticket: &str, force: &Force) -> anyhow::Result<()> {
-    let told = called(reach, member, Method::GET, "approvals", None, 200).await?;
+async fn agree(
+    access: &ClusterAccess,
+    member: &ListedMember,
+    ticket: &str,
+    force: &ForceArg,
+) -> anyhow::Result<()> {
+    let told = called(access, member, Method::GET, "approvals", None, 200).await?;
     let fitting: Vec<&Value> =
         requests(&told).iter().filter(|request| text(request, "ticket").starts_with(ticket)).collect();
     let request = match fitting[..] {
@@ -163,7 +169,7 @@ async fn agree(reach: &Reach, member: &Entry, ticket: &str, force: &Force) -> an
     } else if !force.force && !confirm(&format!("Do you agree that {} does this?", member.name))? {
         bail!("not confirmed, so nothing was changed");
     }
-    let done = called(reach, member, Method::POST, "approvals/agree", Some(&body.into()), 200).await?;
+    let done = called(access, member, Method::POST, "approvals/agree", Some(&body.into()), 200).await?;
     say(format!("{}: {}", member.name, text(&done, "outcome")))
 }
 
@@ -176,15 +182,15 @@ fn text<'a>(of: &'a Value, key: &str) -> &'a str {
 }
 
 async fn called(
-    reach: &Reach,
-    member: &Entry,
+    access: &ClusterAccess,
+    member: &ListedMember,
     method: Method,
     endpoint: &str,
     body: Option<&Value>,
     wanted: u16,
 ) -> anyhow::Result<Value> {
     let url = select::api_url(member)?;
-    let answer = reach.rest().ask(url, method, endpoint, body, PATIENCE).await?;
+    let answer = access.rest().ask(url, method, endpoint, body, PATIENCE).await?;
     if answer.code != wanted {
         bail!("{} answered {answer}", member.name);
     }

@@ -2,42 +2,42 @@
 //! copy of the last line in the store, so it does not rely on the member.
 
 use anyhow::{Context, bail};
-use api::audit::{self as journal, Head, Verdict};
+use api::audit::{self as journal, AuditHead, AuditVerdict};
 use clap::{Args, Subcommand};
 use config::NodeName;
 use dcs::ClusterView;
 use serde_json::Value;
 
-use crate::cli::{Members, Role};
-use crate::cluster::Reach;
-use crate::cluster::members::Entry;
+use crate::cli::{MembersArgs, RoleArg};
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
 use crate::cluster::select;
-use crate::cluster::settings::Settings;
+use crate::cluster::settings::CtlSettings;
 use crate::commands::list;
-use crate::commands::maintenance::Tally;
+use crate::commands::maintenance::FailureCount;
 use crate::output::prompt::{note, say};
-use crate::output::{Cell, Format, Sheet};
+use crate::output::{Cell, OutputFormat, OutputTable};
 
 /// `audit`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Audit {
+pub struct AuditArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<AuditCommand>,
     #[command(flatten)]
-    members: Members,
+    members: MembersArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "pretty")]
-    format: Format,
+    format: OutputFormat,
 }
 
 /// What else to do with the audit.
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum AuditCommand {
     /// Check that no entry was changed, removed or inserted; exits with 1 if one was
     Verify {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
     },
 }
 
@@ -45,27 +45,27 @@ enum Verb {
 ///
 /// # Errors
 /// If a member does not answer, or an audit log was changed.
-pub async fn audit(settings: &Settings, wanted: &Audit) -> anyhow::Result<()> {
-    let open = |members: &Members| {
+pub async fn audit(settings: &CtlSettings, wanted: &AuditArgs) -> anyhow::Result<()> {
+    let open = |members: &MembersArgs| {
         let cluster = members.cluster.clone();
-        async move { Reach::open(settings, cluster.as_deref()).await }
+        async move { ClusterAccess::open(settings, cluster.as_deref()).await }
     };
     match &wanted.verb {
-        Some(Verb::Verify { members }) => verify(&open(members).await?, &members.members).await,
+        Some(AuditCommand::Verify { members }) => verify(&open(members).await?, &members.members).await,
         None => list(&open(&wanted.members).await?, &wanted.members.members, wanted.format).await,
     }
 }
 
-async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let mut tally = Tally::new("reading the audit");
+async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let mut tally = FailureCount::new("reading the audit");
     let mut acts = Vec::new();
-    for member in select::named(&seen.roster, reach.cluster(), names, Role::Any)? {
-        let told = of(reach, member).await;
+    for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
+        let told = of(access, member).await;
         tally.count(told.is_ok());
         match told {
             Ok(text) => {
-                let Verdict { acts: mut told, breaks, .. } = journal::verify(&text, None);
+                let AuditVerdict { acts: mut told, breaks, .. } = journal::verify(&text, None);
                 acts.append(&mut told);
                 if let Some(first) = breaks.first() {
                     note(format!("{}: {first}; see matriarchctl audit verify", member.name));
@@ -78,23 +78,23 @@ async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result
     let rows = acts.into_iter().map(|act| {
         [act.at, act.node, act.act, act.who, act.what, act.why, act.outcome].map(Cell::text).to_vec()
     });
-    let title = format!(" Cluster: {} ({}) ", reach.cluster(), seen.roster.identity);
+    let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
     let columns = ["At", "Member", "Act", "Who", "What", "Why", "Outcome"].map(str::to_owned).to_vec();
-    say(Sheet { title, columns, rows: rows.collect(), sparse: false }.write(format, "\t"))?;
+    say(OutputTable { title, columns, rows: rows.collect(), sparse: false }.write(format, "\t"))?;
     tally.end()
 }
 
-async fn verify(reach: &Reach, names: &[String]) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let view = reach.view().await;
+async fn verify(access: &ClusterAccess, names: &[String]) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let view = access.view().await;
     if let Err(error) = &view {
         note(format!(
             "the store does not answer ({error:#}): it is not known if lines are missing at the end"
         ));
     }
-    let mut tally = Tally::new("checking the audit");
-    for member in select::named(&seen.roster, reach.cluster(), names, Role::Any)? {
-        let whole = check(reach, member, view.as_ref().ok()).await;
+    let mut tally = FailureCount::new("checking the audit");
+    for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
+        let whole = check(access, member, view.as_ref().ok()).await;
         tally.count(matches!(whole, Ok(true)));
         if let Err(error) = whole {
             note(format!("{}: {error:#}", member.name));
@@ -104,12 +104,18 @@ async fn verify(reach: &Reach, names: &[String]) -> anyhow::Result<()> {
 }
 
 /// Prints the problems of a member's audit log. Returns true if there are none.
-async fn check(reach: &Reach, member: &Entry, view: Option<&ClusterView>) -> anyhow::Result<bool> {
+async fn check(
+    access: &ClusterAccess,
+    member: &ListedMember,
+    view: Option<&ClusterView>,
+) -> anyhow::Result<bool> {
     let remembered = match view.and_then(|view| view.audits.get(&NodeName::new(&member.name).ok()?)) {
-        Some(text) => Some(Head::read(text).context("what the store remembers of its audit cannot be read")?),
+        Some(text) => {
+            Some(AuditHead::read(text).context("what the store remembers of its audit cannot be read")?)
+        }
         None => None,
     };
-    let text = of(reach, member).await?;
+    let text = of(access, member).await?;
     let verdict = journal::verify(&text, remembered.as_ref());
     for found in &verdict.breaks {
         say(format!("{}: {found}", member.name))?;
@@ -124,8 +130,8 @@ async fn check(reach: &Reach, member: &Entry, view: Option<&ClusterView>) -> any
 }
 
 /// Returns the text of a member's audit log.
-async fn of(reach: &Reach, member: &Entry) -> anyhow::Result<String> {
-    let told = list::ask(reach, member, "audit").await?;
+async fn of(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<String> {
+    let told = list::ask(access, member, "audit").await?;
     match told.get("journal").and_then(Value::as_str) {
         Some(text) => Ok(text.to_owned()),
         None => bail!("it keeps no audit: it runs Patroni, or an older version"),

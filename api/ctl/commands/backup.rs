@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use api::backups::{Backups, Copy, Entry};
+use api::backups::{BackupCatalog, BackupEntry, RestoredCopy};
 use clap::Subcommand;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::ClusterName;
-use crate::cluster::Reach;
-use crate::cluster::members::{self, Roster};
+use crate::cli::ClusterArg;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{self, MemberList};
 use crate::cluster::select;
 use crate::output::prompt::{note, say};
-use crate::output::{Cell, Format, Sheet, time};
+use crate::output::{Cell, OutputFormat, OutputTable, time};
 
 /// Time limit for one answer of the leader.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -26,19 +26,19 @@ const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
 /// What to do with the backups.
 #[derive(Debug, Subcommand)]
-pub enum Backup {
+pub enum BackupCommand {
     /// Show the backups, and between which times one can restore
     List {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
     /// Make a backup now, and wait until it is complete
     Run {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         /// Only what has changed since the last backup
         #[arg(short, long)]
         incremental: bool,
@@ -46,13 +46,13 @@ pub enum Backup {
     /// Read all files of the repository, and name the damaged ones
     Verify {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
     },
     /// Make a copy of the cluster as it was at a time, beside it, and print how to connect. Use it to
     /// fetch a dropped table. The cluster is not changed
     Restore {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
         /// The time, such as "2026-12-24 17:45" (local time), how long ago, such as 10min, or an LSN
         #[arg(long, value_name = "TIME")]
         to: String,
@@ -60,16 +60,16 @@ pub enum Backup {
     /// Remove that copy
     Discard {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
     },
     /// Archive a WAL segment, and look if it arrives in the repository
     Check {
         #[command(flatten)]
-        cluster: ClusterName,
+        cluster: ClusterArg,
     },
 }
 
-impl Backup {
+impl BackupCommand {
     /// The cluster that the command names.
     pub fn cluster(&self) -> Option<&str> {
         let (Self::List { cluster, .. }
@@ -86,51 +86,54 @@ impl Backup {
 ///
 /// # Errors
 /// If there is no leader, no repository is configured, or the work fails.
-pub async fn backup(reach: &Reach, verb: &Backup) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let leader = select::one(&seen.roster, reach.cluster(), None, None)?;
+pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     match verb {
-        Backup::List { format, .. } => {
-            list(reach, &read(reach, leader).await?, *format)?;
-            if *format != Format::Pretty {
+        BackupCommand::List { format, .. } => {
+            list(access, &read(access, leader).await?, *format)?;
+            if *format != OutputFormat::Pretty {
                 return Ok(());
             }
-            for (member, copy) in copies(reach, &seen.roster).await {
+            for (member, copy) in copies(access, &seen.member_list).await {
                 say(format!("{} has a copy of {}: {}.", member.name, copy.target, use_of(&copy)))?;
             }
             Ok(())
         }
-        Backup::Run { incremental, .. } => {
+        BackupCommand::Run { incremental, .. } => {
             let work = if *incremental { "incr" } else { "full" };
-            let done = run(reach, leader, work).await?;
+            let done = run(access, leader, work).await?;
             let made = done.backups.last().context("the leader shows no backup")?;
             say(format!("{} is complete: {} in the repository", made.label, size(made.stored)))
         }
-        Backup::Verify { .. } => {
-            run(reach, leader, "verify").await?;
+        BackupCommand::Verify { .. } => {
+            run(access, leader, "verify").await?;
             say("all files of the repository are well")
         }
-        Backup::Restore { to, .. } => restore(reach, leader, to).await,
-        Backup::Discard { .. } => {
-            let copies = copies(reach, &seen.roster).await;
+        BackupCommand::Restore { to, .. } => restore(access, leader, to).await,
+        BackupCommand::Discard { .. } => {
+            let copies = copies(access, &seen.member_list).await;
             if copies.is_empty() {
                 bail!("no member that answers has a copy: see matriarchctl backup list");
             }
             for (member, _) in copies {
-                discard(reach, member).await?;
+                discard(access, member).await?;
             }
             Ok(())
         }
-        Backup::Check { .. } => {
-            run(reach, leader, "check").await?;
+        BackupCommand::Check { .. } => {
+            run(access, leader, "check").await?;
             say("the archive works: a new WAL segment has arrived in the repository")
         }
     }
 }
 
 /// Reads the backups as this member knows them.
-pub(super) async fn read(reach: &Reach, leader: &members::Entry) -> anyhow::Result<Backups> {
-    let answer = reach.rest().ask(select::api_url(leader)?, Method::GET, "backups", None, PATIENCE).await?;
+pub(super) async fn read(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+) -> anyhow::Result<BackupCatalog> {
+    let answer = access.rest().ask(select::api_url(leader)?, Method::GET, "backups", None, PATIENCE).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", leader.name);
     }
@@ -138,9 +141,9 @@ pub(super) async fn read(reach: &Reach, leader: &members::Entry) -> anyhow::Resu
         .context("the leader answered no list of backups: it runs Patroni, or an older version")
 }
 
-async fn begin(reach: &Reach, leader: &members::Entry, body: &Value) -> anyhow::Result<()> {
+async fn begin(access: &ClusterAccess, leader: &members::ListedMember, body: &Value) -> anyhow::Result<()> {
     let answer =
-        reach.rest().ask(select::api_url(leader)?, Method::POST, "backups", Some(body), PATIENCE).await?;
+        access.rest().ask(select::api_url(leader)?, Method::POST, "backups", Some(body), PATIENCE).await?;
     if answer.code != 202 {
         bail!("{} answered {answer}", leader.name);
     }
@@ -149,10 +152,13 @@ async fn begin(reach: &Reach, leader: &members::Entry, body: &Value) -> anyhow::
 
 /// Returns the members that have a copy of an earlier state. It stays where it was made, also after a
 /// failover.
-async fn copies<'a>(reach: &Reach, roster: &'a Roster) -> Vec<(&'a members::Entry, Copy)> {
+async fn copies<'a>(
+    access: &ClusterAccess,
+    member_list: &'a MemberList,
+) -> Vec<(&'a members::ListedMember, RestoredCopy)> {
     let mut copies = Vec::new();
-    for member in &roster.members {
-        match read(reach, member).await {
+    for member in &member_list.members {
+        match read(access, member).await {
             Ok(state) => copies.extend(state.copy.map(|copy| (member, copy))),
             Err(error) => note(format!("{} may have a copy of an earlier state: {error:#}", member.name)),
         }
@@ -161,7 +167,7 @@ async fn copies<'a>(reach: &Reach, roster: &'a Roster) -> Vec<(&'a members::Entr
 }
 
 /// Says how to read the copy, or why that is not possible.
-fn use_of(copy: &Copy) -> String {
+fn use_of(copy: &RestoredCopy) -> String {
     match &copy.socket {
         _ if !copy.problem.is_empty() => copy.problem.clone(),
         Some(socket) => format!("psql -h {socket} -U {}", copy.user),
@@ -170,11 +176,11 @@ fn use_of(copy: &Copy) -> String {
 }
 
 /// Removes the copy of a member, and waits until it is gone.
-async fn discard(reach: &Reach, member: &members::Entry) -> anyhow::Result<()> {
-    begin(reach, member, &json!({"work": "discard"})).await?;
+async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyhow::Result<()> {
+    begin(access, member, &json!({"work": "discard"})).await?;
     let gone = async {
         loop {
-            match read(reach, member).await?.copy {
+            match read(access, member).await?.copy {
                 Some(copy) if copy.is_left => bail!("{}: {}", member.name, copy.problem),
                 Some(_) => tokio::time::sleep(PAUSE).await,
                 None => return Ok(()),
@@ -191,7 +197,7 @@ async fn discard(reach: &Reach, member: &members::Entry) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If it is neither, or a time at which there was no backup yet, or in the future.
-fn target(to: &str, state: &Backups) -> anyhow::Result<String> {
+fn target(to: &str, state: &BackupCatalog) -> anyhow::Result<String> {
     let is_hex =
         |part: &str| (1..=8).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     if to.split_once('/').is_some_and(|(high, low)| is_hex(high) && is_hex(low)) {
@@ -215,15 +221,19 @@ fn target(to: &str, state: &Backups) -> anyhow::Result<String> {
 }
 
 /// Restores a copy, waits until it can be read, and prints how to use it.
-pub(super) async fn restore(reach: &Reach, leader: &members::Entry, to: &str) -> anyhow::Result<()> {
-    let state = read(reach, leader).await?;
+pub(super) async fn restore(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+    to: &str,
+) -> anyhow::Result<()> {
+    let state = read(access, leader).await?;
     let target = target(to, &state)?;
-    begin(reach, leader, &json!({"work": "restore", "to": target})).await?;
+    begin(access, leader, &json!({"work": "restore", "to": target})).await?;
     note(format!("restoring the state of {target} on {}; the cluster is not changed", leader.name));
     let ready = async {
         loop {
             tokio::time::sleep(PAUSE).await;
-            let copy = read(reach, leader).await?.copy.context("the copy was removed")?;
+            let copy = read(access, leader).await?.copy.context("the copy was removed")?;
             if !copy.problem.is_empty() {
                 bail!("{}", copy.problem);
             }
@@ -245,13 +255,17 @@ pub(super) async fn restore(reach: &Reach, leader: &members::Entry, to: &str) ->
 }
 
 /// Begins the work, and waits for its end. The work goes on if this program ends.
-async fn run(reach: &Reach, leader: &members::Entry, work: &str) -> anyhow::Result<Backups> {
-    begin(reach, leader, &json!({"work": work})).await?;
+async fn run(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+    work: &str,
+) -> anyhow::Result<BackupCatalog> {
+    begin(access, leader, &json!({"work": work})).await?;
     let mut told = 0.0;
     let ended = async {
         loop {
             tokio::time::sleep(PAUSE).await;
-            let state = read(reach, leader).await?;
+            let state = read(access, leader).await?;
             match &state.running {
                 Some(running) => {
                     let percent = running.percent.unwrap_or_default();
@@ -273,13 +287,13 @@ async fn run(reach: &Reach, leader: &members::Entry, work: &str) -> anyhow::Resu
         .context("it runs for more than a day: see matriarchctl backup list")?
 }
 
-fn list(reach: &Reach, state: &Backups, format: Format) -> anyhow::Result<()> {
+fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> anyhow::Result<()> {
     let columns = ["Backup", "Kind", "Began", "Took", "Database", "Stored", "Problem"];
     let rows = state.backups.iter().map(|entry| row(entry, format)).collect();
-    let title = format!(" Cluster: {} ", reach.cluster());
-    say(Sheet { title, columns: columns.map(str::to_owned).to_vec(), rows, sparse: false }
+    let title = format!(" Cluster: {} ", access.cluster());
+    say(OutputTable { title, columns: columns.map(str::to_owned).to_vec(), rows, sparse: false }
         .write(format, "\t"))?;
-    if format != Format::Pretty {
+    if format != OutputFormat::Pretty {
         return Ok(());
     }
     match (state.backups.first(), state.archived_at) {
@@ -306,10 +320,10 @@ fn list(reach: &Reach, state: &Backups, format: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn row(entry: &Entry, format: Format) -> Vec<Cell> {
+fn row(entry: &BackupEntry, format: OutputFormat) -> Vec<Cell> {
     let took = entry.stop.saturating_sub(entry.start);
     let number = |value: u64| Cell::Number(i64::try_from(value).unwrap_or(i64::MAX));
-    let is_table = format == Format::Pretty;
+    let is_table = format == OutputFormat::Pretty;
     let bytes = |value: u64| if is_table { Cell::text(size(value)) } else { number(value) };
     vec![
         Cell::text(&*entry.label),
@@ -340,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_target_is_a_position_or_a_time_that_has_a_backup() {
-        let entry = Entry {
+        let entry = BackupEntry {
             label: String::new(),
             kind: "full".to_owned(),
             start: 1_700_000_000,
@@ -349,13 +363,13 @@ mod tests {
             stored: 1,
             has_errors: false,
         };
-        let state = Backups { backups: vec![entry], ..Backups::default() };
+        let state = BackupCatalog { backups: vec![entry], ..BackupCatalog::default() };
         let read = |to: &str| target(to, &state).map_err(|error| error.to_string());
         assert_eq!(read("0/3000060").unwrap(), "0/3000060");
         assert_eq!(read("2024/12/24 17:45Z").unwrap(), "2024-12-24 17:45:00+00");
         assert!(read("24/12/2024 17:45").unwrap_err().contains("write for example"));
         assert!(read("2023-01-01").unwrap_err().contains("the earliest time that works is 2023-11-14"));
         assert!(read("2999-01-01").unwrap_err().contains("in the future"));
-        assert!(target("10min", &Backups::default()).is_err());
+        assert!(target("10min", &BackupCatalog::default()).is_err());
     }
 }

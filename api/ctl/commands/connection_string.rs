@@ -7,15 +7,15 @@ use std::fmt::Write as _;
 use anyhow::bail;
 use clap::ValueEnum;
 
-use crate::cli::ConnectionString;
-use crate::cluster::Reach;
-use crate::cluster::members::Entry;
+use crate::cli::ConnectionStringArgs;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
 use crate::output::prompt::note;
 use crate::output::report;
 
 /// Drivers whose behaviour was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Driver {
+pub enum ClientDriver {
     /// C, and everything that uses libpq, such as psql.
     Libpq,
     /// Python.
@@ -61,7 +61,7 @@ const TOKIO: [(&str, &str); 6] = [
 const ONE_BY_ONE: &str = "this driver takes one host at a time: connect to them one after the other, with a limit of 1 s \
                           each, until one answers false to SELECT pg_is_in_recovery()";
 
-impl Driver {
+impl ClientDriver {
     /// Returns what the application needs besides the connection string.
     fn advice(self) -> &'static str {
         match self {
@@ -79,13 +79,13 @@ impl Driver {
 }
 
 /// What a connection string contains, besides the driver's settings.
-struct Target<'a> {
+struct ConnectionTarget<'a> {
     hosts: &'a [(String, u16)],
     user: Option<&'a str>,
     dbname: &'a str,
 }
 
-impl Target<'_> {
+impl ConnectionTarget<'_> {
     fn words(&self, settings: &[(&str, &str)]) -> String {
         let each =
             |part: fn(&(String, u16)) -> String| self.hosts.iter().map(part).collect::<Vec<_>>().join(",");
@@ -117,27 +117,29 @@ impl Target<'_> {
     }
 
     /// Returns one line, or one line per host for drivers that take only one.
-    fn write(&self, driver: Driver) -> String {
+    fn write(&self, driver: ClientDriver) -> String {
         let one_by_one = |settings: &[(&str, &str)]| {
             let urls = self.hosts.chunks(1).map(|host| self.url("postgresql", host, settings));
             urls.collect::<Vec<_>>().join("\n")
         };
         match driver {
-            Driver::Libpq | Driver::Psycopg => self.words(&LIBPQ),
-            Driver::TokioPostgres => self.words(&TOKIO),
-            Driver::Sqlalchemy => {
+            ClientDriver::Libpq | ClientDriver::Psycopg => self.words(&LIBPQ),
+            ClientDriver::TokioPostgres => self.words(&TOKIO),
+            ClientDriver::Sqlalchemy => {
                 let hosts: Vec<String> = self.hosts.iter().map(authority).collect();
                 let hosts = hosts.iter().map(|host| ("host", host.as_str()));
                 self.url("postgresql+psycopg", &[], &hosts.chain(LIBPQ).collect::<Vec<_>>())
             }
-            Driver::Asyncpg => one_by_one(&[("target_session_attrs", "primary")]),
-            Driver::Sqlx | Driver::NodePostgres => one_by_one(&[]),
-            Driver::Pgx => {
+            ClientDriver::Asyncpg => one_by_one(&[("target_session_attrs", "primary")]),
+            ClientDriver::Sqlx | ClientDriver::NodePostgres => one_by_one(&[]),
+            ClientDriver::Pgx => {
                 let settings = [("target_session_attrs", "read-write"), ("connect_timeout", "2")];
                 self.url("postgresql", self.hosts, &settings)
             }
-            Driver::PostgresJs => self.url("postgresql", self.hosts, &[("target_session_attrs", "primary")]),
-            Driver::Pgjdbc => {
+            ClientDriver::PostgresJs => {
+                self.url("postgresql", self.hosts, &[("target_session_attrs", "primary")])
+            }
+            ClientDriver::Pgjdbc => {
                 let user = self.user.map(encoded);
                 let user = user.iter().map(|user| ("user", user.as_str()));
                 let settings = [
@@ -147,7 +149,7 @@ impl Target<'_> {
                     ("hostRecheckSeconds", "1"),
                 ];
                 let settings: Vec<_> = user.chain(settings).collect();
-                Target { user: None, ..*self }.url("jdbc:postgresql", self.hosts, &settings)
+                ConnectionTarget { user: None, ..*self }.url("jdbc:postgresql", self.hosts, &settings)
             }
         }
     }
@@ -167,14 +169,14 @@ fn encoded(text: &str) -> String {
 ///
 /// # Errors
 /// If the members cannot be read, or none has published an address.
-pub async fn connection_string(reach: &Reach, wanted: &ConnectionString) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let address = |member: &Entry| Some((member.host.clone()?, member.port.unwrap_or(5432)));
-    let hosts: Vec<(String, u16)> = seen.roster.members.iter().filter_map(address).collect();
+pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionStringArgs) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let address = |member: &ListedMember| Some((member.host.clone()?, member.port.unwrap_or(5432)));
+    let hosts: Vec<(String, u16)> = seen.member_list.members.iter().filter_map(address).collect();
     if hosts.is_empty() {
-        bail!("no member of {} has published the address of its Postgres yet", reach.cluster());
+        bail!("no member of {} has published the address of its Postgres yet", access.cluster());
     }
-    let target = Target { hosts: &hosts, user: wanted.username.as_deref(), dbname: &wanted.dbname };
+    let target = ConnectionTarget { hosts: &hosts, user: wanted.username.as_deref(), dbname: &wanted.dbname };
     let text = target.write(wanted.driver);
     report::tell(|| text.clone().into(), &text)?;
     if !wanted.driver.advice().is_empty() {
@@ -187,15 +189,15 @@ pub async fn connection_string(reach: &Reach, wanted: &ConnectionString) -> anyh
 mod tests {
     use super::*;
 
-    fn of(driver: Driver) -> String {
+    fn of(driver: ClientDriver) -> String {
         let hosts = [("10.0.0.1".to_owned(), 5432), ("fd00::2".to_owned(), 5433)];
-        Target { hosts: &hosts, user: Some("app"), dbname: "my shop" }.write(driver)
+        ConnectionTarget { hosts: &hosts, user: Some("app"), dbname: "my shop" }.write(driver)
     }
 
     /// tokio-postgres is the only driver here that this program can ask.
     #[test]
     fn tokio_postgres_reads_its_string() {
-        let read: tokio_postgres::Config = of(Driver::TokioPostgres).parse().unwrap();
+        let read: tokio_postgres::Config = of(ClientDriver::TokioPostgres).parse().unwrap();
         assert_eq!((read.get_ports(), read.get_dbname()), ([5432, 5433].as_slice(), Some("my shop")));
         assert_eq!(read.get_tcp_user_timeout().map(std::time::Duration::as_secs), Some(2));
     }
@@ -203,16 +205,16 @@ mod tests {
     #[test]
     fn names_are_encoded_and_hosts_are_listed() {
         assert_eq!(
-            of(Driver::Pgjdbc),
+            of(ClientDriver::Pgjdbc),
             "jdbc:postgresql://10.0.0.1:5432,[fd00::2]:5433/my%20shop?user=app&targetServerType=primary&connectTimeout=1\
              &socketTimeout=2&hostRecheckSeconds=1"
         );
         assert_eq!(
-            of(Driver::Sqlx),
+            of(ClientDriver::Sqlx),
             "postgresql://app@10.0.0.1:5432/my%20shop\npostgresql://app@[fd00::2]:5433/my%20shop"
         );
         assert!(
-            of(Driver::Sqlalchemy)
+            of(ClientDriver::Sqlalchemy)
                 .starts_with("postgresql+psycopg://app@/my%20shop?host=10.0.0.1:5432&host=")
         );
     }

@@ -12,9 +12,9 @@ use dcs::Revision;
 use http::Method;
 use serde_json::{Map, Value};
 
-use crate::cli::EditConfig;
+use crate::cli::EditConfigArgs;
 use crate::cluster::members::leader_first;
-use crate::cluster::{Reach, input_file, select};
+use crate::cluster::{ClusterAccess, input_file, select};
 use crate::output::prompt::say;
 use crate::output::{prompt, report, yaml};
 
@@ -25,12 +25,12 @@ const TRIAL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If the store cannot be read.
-pub async fn show(reach: &Reach) -> anyhow::Result<()> {
-    match reach.settings_document().await? {
+pub async fn show(access: &ClusterAccess) -> anyhow::Result<()> {
+    match access.settings_document().await? {
         Some(document) => report::tell(|| document.clone(), yaml::block(&document)),
         None => bail!(
             "cluster {} has no settings in the store: it was never bootstrapped, or its name is wrong",
-            reach.cluster()
+            access.cluster()
         ),
     }
 }
@@ -39,18 +39,18 @@ pub async fn show(reach: &Reach) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the change could not be written.
-pub async fn edit(reach: &Reach, wanted: &EditConfig) -> anyhow::Result<()> {
-    let view = reach.view().await?;
+pub async fn edit(access: &ClusterAccess, wanted: &EditConfigArgs) -> anyhow::Result<()> {
+    let view = access.view().await?;
     let Some(config) = view.config.clone() else {
         bail!(
             "The config key does not exist in the cluster {}: it was never bootstrapped, or its name is wrong",
-            reach.cluster()
+            access.cluster()
         );
     };
     let before = config.value;
     let after = match changed(&before, wanted)? {
         Some(after) => after,
-        None => in_editor(&before, reach.cluster())?,
+        None => in_editor(&before, access.cluster())?,
     };
     if !after.is_object() {
         bail!("settings are a YAML mapping such as \"ttl: 30\": nothing was changed");
@@ -79,8 +79,8 @@ pub async fn edit(reach: &Reach, wanted: &EditConfig) -> anyhow::Result<()> {
     if !wanted.force.force && !prompt::confirm("Apply these changes?")? {
         bail!("nothing was changed");
     }
-    let written = through_a_member(reach, &after, config.revision).await?;
-    if !written && !reach.write_settings(&after, config.revision).await? {
+    let written = through_a_member(access, &after, config.revision).await?;
+    if !written && !access.write_settings(&after, config.revision).await? {
         bail!("Config modification aborted due to concurrent changes: look at show-config and try again");
     }
     say("Configuration changed")
@@ -88,15 +88,15 @@ pub async fn edit(reach: &Reach, wanted: &EditConfig) -> anyhow::Result<()> {
 
 /// Writes the settings through a member, which first tests them with its PostgreSQL, refuses invalid
 /// ones, and logs who has changed them. Returns false if no member can write.
-async fn through_a_member(reach: &Reach, after: &Value, revision: Revision) -> anyhow::Result<bool> {
-    let now = reach.view().await?.config.map(|config| config.revision);
+async fn through_a_member(access: &ClusterAccess, after: &Value, revision: Revision) -> anyhow::Result<bool> {
+    let now = access.view().await?.config.map(|config| config.revision);
     if now != Some(revision) {
         return Ok(false);
     }
-    let seen = reach.look().await?;
+    let seen = access.look().await?;
     for member in leader_first(&seen) {
         let Ok(url) = select::api_url(member) else { continue };
-        match reach.rest().ask(url, Method::PUT, "config", Some(after), TRIAL).await {
+        match access.rest().ask(url, Method::PUT, "config", Some(after), TRIAL).await {
             Ok(answer) if answer.code == 200 => return Ok(true),
             Ok(answer) if answer.code < 500 => {
                 bail!("{}{}; nothing was changed", answer.body.trim(), answer.advice())
@@ -120,7 +120,7 @@ fn mistyped<'a>(before: &Value, after: &'a Value) -> Vec<(&'a str, &'static str)
 }
 
 /// Applies the command line options to the settings. Returns `None` if there are no such options.
-fn changed(before: &Value, wanted: &EditConfig) -> anyhow::Result<Option<Value>> {
+fn changed(before: &Value, wanted: &EditConfigArgs) -> anyhow::Result<Option<Value>> {
     let mut after = None;
     if let Some(file) = &wanted.replace {
         let mut empty = Value::Object(Map::new());

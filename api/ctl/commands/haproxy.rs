@@ -7,10 +7,10 @@ use std::str::FromStr;
 use anyhow::{bail, ensure};
 use api::routes::{Endpoint, ROUTES};
 
-use crate::cli::Haproxy;
-use crate::cluster::Reach;
-use crate::cluster::members::{self, Entry};
-use crate::cluster::settings::Settings;
+use crate::cli::HaproxyArgs;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{self, ListedMember};
+use crate::cluster::settings::CtlSettings;
 use crate::output::prompt::note;
 use crate::output::report;
 
@@ -27,12 +27,12 @@ defaults
 
 /// A port of HAProxy, and the health check that selects its servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
+pub struct HaproxyListener {
     port: u16,
     check: String,
 }
 
-impl FromStr for Group {
+impl FromStr for HaproxyListener {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -56,7 +56,7 @@ impl FromStr for Group {
 }
 
 /// A member, as HAProxy needs it.
-struct Server {
+struct HaproxyServer {
     name: String,
     postgres: String,
     /// Host of the REST API, if it differs from that of Postgres.
@@ -65,8 +65,8 @@ struct Server {
     tls: bool,
 }
 
-impl Server {
-    fn new(member: &Entry) -> anyhow::Result<Self> {
+impl HaproxyServer {
+    fn new(member: &ListedMember) -> anyhow::Result<Self> {
         let rest = member.api_url.as_deref().and_then(|url| Some((url, members::address(url)?)));
         let (Some(host), Some((url, (rest_host, rest_port)))) = (&member.host, rest) else {
             bail!(
@@ -111,12 +111,18 @@ fn tls(authority: Option<&Path>, certificate: Option<&Path>) -> String {
 ///
 /// # Errors
 /// If the members cannot be read, one has no address yet, or a port is given twice.
-pub async fn haproxy(reach: &Reach, settings: &Settings, wanted: &Haproxy) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    ensure!(!seen.roster.members.is_empty(), "cluster {} has no members", reach.cluster());
-    let servers: Vec<Server> = seen.roster.members.iter().map(Server::new).collect::<Result<_, _>>()?;
+pub async fn haproxy(
+    access: &ClusterAccess,
+    settings: &CtlSettings,
+    wanted: &HaproxyArgs,
+) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
+    let servers: Vec<HaproxyServer> =
+        seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
     let authority = wanted.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
-    let mut text = format!("# The cluster {}, by matriarchctl haproxy. Print it again when", reach.cluster());
+    let mut text =
+        format!("# The cluster {}, by matriarchctl haproxy. Print it again when", access.cluster());
     text += " a member is added or moved.\n";
     text += DEFAULTS;
     if servers.iter().any(|server| server.tls) {
@@ -125,10 +131,10 @@ pub async fn haproxy(reach: &Reach, settings: &Settings, wanted: &Haproxy) -> an
             note("HAProxy will not check the members' certificates: name their authority with --ca-file");
         }
     }
-    let writes = Group { port: wanted.write, check: "/primary".to_owned() };
+    let writes = HaproxyListener { port: wanted.write, check: "/primary".to_owned() };
     let mut ports = Vec::new();
     for group in [&writes].into_iter().chain(&wanted.read) {
-        let Group { port, check } = group;
+        let HaproxyListener { port, check } = group;
         ensure!(!ports.contains(port), "port {port} is given twice: choose another for {check}");
         let name = match ports.len() {
             0 => "write".to_owned(),
@@ -154,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_group_is_a_port_and_a_known_check() {
-        let group = Group::from_str("5002=/replica?lag=10MB&tag_site=east").unwrap();
+        let group = HaproxyListener::from_str("5002=/replica?lag=10MB&tag_site=east").unwrap();
         assert_eq!((group.port, group.check.as_str()), (5002, "/replica?lag=10MB&tag_site=east"));
         for (wrong, said) in [
             ("/replica", "is not PORT=CHECK"),
@@ -162,26 +168,26 @@ mod tests {
             ("5002=/replika", "is no health check: take one of /, /primary"),
             ("5002=/replica?tag_site=new york", "no spaces"),
         ] {
-            let error = Group::from_str(wrong).unwrap_err();
+            let error = HaproxyListener::from_str(wrong).unwrap_err();
             assert!(error.contains(said), "{wrong}: {error}");
         }
     }
 
     #[test]
     fn a_server_line_names_the_rest_api_where_it_is() {
-        let member = |host: &str, url: &str| Entry {
+        let member = |host: &str, url: &str| ListedMember {
             name: "node 1".to_owned(),
             host: Some(host.to_owned()),
             port: Some(5433),
             api_url: Some(url.to_owned()),
-            ..Entry::default()
+            ..ListedMember::default()
         };
-        let line = |host, url| Server::new(&member(host, url)).unwrap().line().trim().to_owned();
+        let line = |host, url| HaproxyServer::new(&member(host, url)).unwrap().line().trim().to_owned();
         assert_eq!(line("10.0.0.1", "http://10.0.0.1:8008/patroni"), "server node_1 10.0.0.1:5433 port 8008");
         assert_eq!(
             line("fd00::1", "https://db1:8008/patroni"),
             "server node_1 [fd00::1]:5433 addr db1 port 8008"
         );
-        assert!(Server::new(&Entry { host: None, ..member("", "http://a:1/") }).is_err());
+        assert!(HaproxyServer::new(&ListedMember { host: None, ..member("", "http://a:1/") }).is_err());
     }
 }

@@ -7,21 +7,21 @@ use anyhow::{Context, bail};
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::{List, Role, Watch, Whom};
-use crate::cluster::Reach;
+use crate::cli::{ListArgs, MemberChoice, RoleArg, WatchArgs};
+use crate::cluster::ClusterAccess;
 use crate::cluster::from_members;
 use crate::cluster::select;
-use crate::cluster::settings::Settings;
-use crate::commands::list_rows::{self, Shape};
+use crate::cluster::settings::CtlSettings;
+use crate::commands::list_rows::{self, ListLayout};
 use crate::commands::store;
 use crate::output::prompt::{note, say};
-use crate::output::{Cell, Format, Sheet};
+use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{report, time};
 
 /// Timeout of a member.
 const MEMBER: Duration = Duration::from_secs(10);
 
-impl Watch {
+impl WatchArgs {
     /// Returns the interval for repeating the output; `None` if it is shown once.
     ///
     /// # Errors
@@ -43,15 +43,15 @@ impl Watch {
 ///
 /// # Errors
 /// If the state of a cluster cannot be read.
-pub async fn list(settings: &Settings, wanted: &List, tree: bool) -> anyhow::Result<()> {
-    let shape = if tree { Shape::Tree } else { Shape::Rows(wanted.format) };
+pub async fn list(settings: &CtlSettings, wanted: &ListArgs, tree: bool) -> anyhow::Result<()> {
+    let shape = if tree { ListLayout::Tree } else { ListLayout::Rows(wanted.format) };
     let interval = wanted.watch.interval()?;
     let mut reaches = Vec::new();
     for cluster in &wanted.clusters {
-        reaches.push(Reach::open(settings, Some(cluster)).await?);
+        reaches.push(ClusterAccess::open(settings, Some(cluster)).await?);
     }
     if reaches.is_empty() {
-        reaches.push(Reach::open(settings, None).await?);
+        reaches.push(ClusterAccess::open(settings, None).await?);
     }
     loop {
         if interval.is_some() && std::io::stdout().is_terminal() {
@@ -60,20 +60,20 @@ pub async fn list(settings: &Settings, wanted: &List, tree: bool) -> anyhow::Res
         if wanted.timestamp {
             say(time::stamp(false))?;
         }
-        for reach in &reaches {
-            match reach.look().await {
+        for access in &reaches {
+            match access.look().await {
                 Ok(mut seen) => {
                     if shape.is_table() {
-                        from_members::complete(reach.rest(), &mut seen.roster).await;
+                        from_members::complete(access.rest(), &mut seen.member_list).await;
                     }
-                    let (roster, cluster) = (&seen.roster, reach.cluster());
-                    let text = list_rows::write(roster, cluster, wanted.extended, shape);
+                    let (member_list, cluster) = (&seen.member_list, access.cluster());
+                    let text = list_rows::write(member_list, cluster, wanted.extended, shape);
                     if tree {
-                        report::tell(|| list_rows::rows(roster, cluster), text)?;
+                        report::tell(|| list_rows::rows(member_list, cluster), text)?;
                     } else {
                         say(text)?;
                     }
-                    store::tell_missed(&reach.store_members().await);
+                    store::tell_missed(&access.store_members().await);
                 }
                 // With `--watch`, continue after an error, because the store may come back.
                 Err(error) if interval.is_some() => note(format!("{error:#}")),
@@ -89,9 +89,9 @@ pub async fn list(settings: &Settings, wanted: &List, tree: bool) -> anyhow::Res
 ///
 /// # Errors
 /// If the history cannot be read.
-pub async fn history(reach: &Reach, format: Format) -> anyhow::Result<()> {
+pub async fn history(access: &ClusterAccess, format: OutputFormat) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    match reach.view().await {
+    match access.view().await {
         Ok(view) => {
             for row in view.history.unwrap_or_default() {
                 rows.push(vec![
@@ -104,7 +104,7 @@ pub async fn history(reach: &Reach, format: Format) -> anyhow::Result<()> {
             }
         }
         Err(failed) => {
-            let body = reach.of_any_member("history").await;
+            let body = access.of_any_member("history").await;
             let Some(Value::Array(lines)) = body else { return Err(failed) };
             for line in lines {
                 let line = line.as_array().cloned().unwrap_or_default();
@@ -117,7 +117,7 @@ pub async fn history(reach: &Reach, format: Format) -> anyhow::Result<()> {
         }
     }
     let columns = ["TL", "LSN", "Reason", "Timestamp", "New Leader"].map(str::to_owned).to_vec();
-    let sheet = Sheet { title: String::new(), columns, rows, sparse: false };
+    let sheet = OutputTable { title: String::new(), columns, rows, sparse: false };
     say(sheet.write(format, "\t"))
 }
 
@@ -125,9 +125,14 @@ pub async fn history(reach: &Reach, format: Format) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there is no such member, or it has not published an address.
-pub async fn dsn(reach: &Reach, whom: &Whom) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let member = select::one(&seen.roster, reach.cluster(), whom.role, whom.member.as_deref())?;
+pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let member = select::one(
+        &seen.member_list,
+        access.cluster(),
+        member_choice.role,
+        member_choice.member.as_deref(),
+    )?;
     let Some(host) = &member.host else {
         bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
     };
@@ -139,16 +144,16 @@ pub async fn dsn(reach: &Reach, whom: &Whom) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster cannot be read, or a member does not answer.
-pub async fn version(settings: &Settings, cluster: Option<&str>, names: &[String]) -> anyhow::Result<()> {
+pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[String]) -> anyhow::Result<()> {
     let own = env!("CARGO_PKG_VERSION");
     report::tell(|| json!({"matriarchctl": own}), format!("matriarchctl version {own}"))?;
     let Some(cluster) = cluster else { return Ok(()) };
     say("")?;
-    let reach = Reach::open(settings, Some(cluster)).await?;
-    let seen = reach.look().await?;
+    let access = ClusterAccess::open(settings, Some(cluster)).await?;
+    let seen = access.look().await?;
     let mut silent = 0;
-    for member in select::named(&seen.roster, cluster, names, Role::Any)? {
-        match ask(&reach, member, "patroni").await {
+    for member in select::named(&seen.member_list, cluster, names, RoleArg::Any)? {
+        match ask(&access, member, "patroni").await {
             Ok(body) => say(format!("{}: {}", member.name, versions(&body)))?,
             Err(error) => {
                 silent += 1;
@@ -167,11 +172,11 @@ pub async fn version(settings: &Settings, cluster: Option<&str>, names: &[String
 /// # Errors
 /// If the member does not answer, returns no JSON, or denies access.
 pub async fn ask(
-    reach: &Reach,
-    member: &crate::cluster::members::Entry,
+    access: &ClusterAccess,
+    member: &crate::cluster::members::ListedMember,
     endpoint: &str,
 ) -> anyhow::Result<Value> {
-    let answer = reach.rest().ask(select::api_url(member)?, Method::GET, endpoint, None, MEMBER).await?;
+    let answer = access.rest().ask(select::api_url(member)?, Method::GET, endpoint, None, MEMBER).await?;
     if !answer.advice().is_empty() {
         bail!("it answered {answer}");
     }

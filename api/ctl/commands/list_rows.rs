@@ -4,65 +4,73 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::cluster::members::{Entry, Place, Roster};
-use crate::output::{Cell, Format, Sheet};
+use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
+use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{report, retrying};
 
 /// Checks if a member has a value for a column.
-type Has = fn(&Entry) -> bool;
+type HasColumnValue = fn(&ListedMember) -> bool;
 
 /// Maximum length of a changed parameter in a table.
 const LONGEST_REASON: usize = 50;
 
 /// The output format of the members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum ListLayout {
     /// A list in this format.
-    Rows(Format),
+    Rows(OutputFormat),
     /// A table in which each member is below its replication source.
     Tree,
 }
 
-impl Shape {
+impl ListLayout {
     /// True if the output is a table for people, not for programs.
     #[must_use]
     pub fn is_table(self) -> bool {
-        matches!(self, Self::Tree | Self::Rows(Format::Pretty))
+        matches!(self, Self::Tree | Self::Rows(OutputFormat::Pretty))
     }
 }
 
 /// Returns the output of `list` for one cluster, without a line break at the end.
 #[must_use]
-pub fn write(roster: &Roster, cluster: &str, extended: bool, shape: Shape) -> String {
+pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: ListLayout) -> String {
     let table = shape.is_table();
-    let sheet = sheet(roster, cluster, extended, shape, table);
+    let sheet = sheet(member_list, cluster, extended, shape, table);
     let text = match shape {
-        Shape::Tree => sheet.table(false),
-        Shape::Rows(format) => sheet.write(format, "\t"),
+        ListLayout::Tree => sheet.table(false),
+        ListLayout::Rows(format) => sheet.write(format, "\t"),
     };
-    if table { format!("{text}{}", notes(roster)) } else { text }
+    if table { format!("{text}{}", notes(member_list)) } else { text }
 }
 
 /// Prints the members as the result of a command that changes something.
 ///
 /// # Errors
 /// If standard output is closed.
-pub fn show(roster: &Roster, cluster: &str, format: Format) -> anyhow::Result<()> {
-    report::tell(|| rows(roster, cluster), write(roster, cluster, false, Shape::Rows(format)))
+pub fn show(member_list: &MemberList, cluster: &str, format: OutputFormat) -> anyhow::Result<()> {
+    report::tell(|| rows(member_list, cluster), write(member_list, cluster, false, ListLayout::Rows(format)))
 }
 
 /// Returns the members as in `list -f json`.
 #[must_use]
-pub fn rows(roster: &Roster, cluster: &str) -> Value {
-    serde_json::from_str(&write(roster, cluster, false, Shape::Rows(Format::Json))).unwrap_or_default()
+pub fn rows(member_list: &MemberList, cluster: &str) -> Value {
+    serde_json::from_str(&write(member_list, cluster, false, ListLayout::Rows(OutputFormat::Json)))
+        .unwrap_or_default()
 }
 
-fn sheet(roster: &Roster, cluster: &str, extended: bool, shape: Shape, table: bool) -> Sheet {
-    let hosts: Vec<&Entry> = roster.members.iter().filter(|member| member.host.is_some()).collect();
+fn sheet(
+    member_list: &MemberList,
+    cluster: &str,
+    extended: bool,
+    shape: ListLayout,
+    table: bool,
+) -> OutputTable {
+    let hosts: Vec<&ListedMember> =
+        member_list.members.iter().filter(|member| member.host.is_some()).collect();
     let distinct: BTreeSet<_> = hosts.iter().map(|member| &member.host).collect();
     let ports = hosts.iter().any(|member| member.port.is_some_and(|port| port != 5432))
         || distinct.len() < hosts.len();
-    let extra: [(&str, Has); 4] = [
+    let extra: [(&str, HasColumnValue); 4] = [
         ("Pending restart", |member| member.pending_restart),
         ("Pending restart reason", |member| !member.pending_reason.is_empty()),
         ("Scheduled restart", |member| member.scheduled_restart.is_some()),
@@ -82,15 +90,16 @@ fn sheet(roster: &Roster, cluster: &str, extended: bool, shape: Shape, table: bo
     columns.extend(&shown);
     // Only in tables for people: Patroni has no such column, and programs may depend on the number
     // of columns.
-    let copies = table && roster.members.iter().any(|member| member.copying.is_some());
+    let copies = table && member_list.members.iter().any(|member| member.copying.is_some());
     columns.extend(copies.then_some("Copying"));
     // Only in JSON and YAML, where programs read columns by name. Tables for people have an extra
     // line for it.
-    let by_name = matches!(shape, Shape::Rows(Format::Json | Format::Yaml));
-    let old_data = by_name && roster.members.iter().any(|member| member.old_data > 0);
+    let by_name = matches!(shape, ListLayout::Rows(OutputFormat::Json | OutputFormat::Yaml));
+    let old_data = by_name && member_list.members.iter().any(|member| member.old_data > 0);
     columns.extend(old_data.then_some("Old data in MB"));
 
-    let order = if shape == Shape::Tree { tree(&roster.members) } else { flat(&roster.members) };
+    let order =
+        if shape == ListLayout::Tree { tree(&member_list.members) } else { flat(&member_list.members) };
     let rows = order.into_iter().map(|(label, member)| {
         let mut row = if table { Vec::new() } else { vec![Cell::text(cluster)] };
         row.extend(cells(&label, member, ports));
@@ -100,15 +109,15 @@ fn sheet(roster: &Roster, cluster: &str, extended: bool, shape: Shape, table: bo
         row.extend(old_data.then(|| size.map_or(Cell::Empty, Cell::Number)));
         row
     });
-    Sheet {
-        title: format!(" Cluster: {cluster} ({}) ", roster.identity),
+    OutputTable {
+        title: format!(" Cluster: {cluster} ({}) ", member_list.identity),
         columns: columns.iter().map(|name| (*name).to_owned()).collect(),
         rows: rows.collect(),
         sparse: true,
     }
 }
 
-fn cells(label: &str, member: &Entry, ports: bool) -> Vec<Cell> {
+fn cells(label: &str, member: &ListedMember, ports: bool) -> Vec<Cell> {
     let host = match (&member.host, member.port) {
         (Some(host), Some(port)) if ports => format!("{host}:{port}"),
         (Some(host), _) => host.clone(),
@@ -131,10 +140,10 @@ fn cells(label: &str, member: &Entry, ports: bool) -> Vec<Cell> {
 }
 
 /// Members with old versions publish only one position. Show it in the matching column.
-fn places(member: &Entry) -> (Option<&Place>, Option<&Place>) {
-    let unknown = Some(&Place(None));
+fn places(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) {
+    let unknown = Some(&LsnAndLag(None));
     match &member.position {
-        Some(position @ Place(Some(_)))
+        Some(position @ LsnAndLag(Some(_)))
             if member.receive.as_ref() == unknown && member.replay.as_ref() == unknown =>
         {
             if member.state == "streaming" {
@@ -147,11 +156,11 @@ fn places(member: &Entry) -> (Option<&Place>, Option<&Place>) {
     }
 }
 
-fn place_cells(place: Option<&Place>) -> (Cell, Cell) {
+fn place_cells(place: Option<&LsnAndLag>) -> (Cell, Cell) {
     match place {
         None => (Cell::Empty, Cell::Empty),
-        Some(Place(None)) => (Cell::text("unknown"), Cell::Empty),
-        Some(Place(Some((lsn, lag)))) => (Cell::text(&**lsn), Cell::Number(megabytes(*lag))),
+        Some(LsnAndLag(None)) => (Cell::text("unknown"), Cell::Empty),
+        Some(LsnAndLag(Some((lsn, lag)))) => (Cell::text(&**lsn), Cell::Number(megabytes(*lag))),
     }
 }
 
@@ -171,7 +180,7 @@ fn titled(role: &str) -> String {
     role.split('_').map(word).collect::<Vec<String>>().join(" ")
 }
 
-fn extra_cell(column: &str, member: &Entry, table: bool) -> Cell {
+fn extra_cell(column: &str, member: &ListedMember, table: bool) -> Cell {
     match column {
         "Pending restart" => Cell::text(if member.pending_restart { "*" } else { "" }),
         "Pending restart reason" => {
@@ -194,16 +203,16 @@ fn extra_cell(column: &str, member: &Entry, table: bool) -> Cell {
     }
 }
 
-fn flat(members: &[Entry]) -> Vec<(String, &Entry)> {
+fn flat(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
     members.iter().map(|member| (member.name.clone(), member)).collect()
 }
 
 /// Sorts the members as a tree: the leader first, and each member below its replication source.
-fn tree(members: &[Entry]) -> Vec<(String, &Entry)> {
+fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
     let leader = members.iter().find(|member| member.leads());
     let replicas: BTreeSet<&str> =
         members.iter().filter(|member| !member.leads()).map(|member| member.name.as_str()).collect();
-    let mut below: BTreeMap<Option<&str>, Vec<&Entry>> = BTreeMap::new();
+    let mut below: BTreeMap<Option<&str>, Vec<&ListedMember>> = BTreeMap::new();
     for member in members.iter().filter(|member| !member.leads()) {
         let source = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
         let source = source.filter(|source| *source != member.name && replicas.contains(source));
@@ -214,7 +223,8 @@ fn tree(members: &[Entry]) -> Vec<(String, &Entry)> {
         rows.push((leader.name.clone(), leader));
     }
     let top = below.get(&leader.map(|leader| leader.name.as_str()));
-    let mut left: Vec<(usize, &Entry)> = top.into_iter().flatten().rev().map(|member| (1, *member)).collect();
+    let mut left: Vec<(usize, &ListedMember)> =
+        top.into_iter().flatten().rev().map(|member| (1, *member)).collect();
     while let Some((level, member)) = left.pop() {
         rows.push((format!("{}+ {}", "  ".repeat(level - 1), member.name), member));
         let lower = below.get(&Some(member.name.as_str()));
@@ -223,17 +233,17 @@ fn tree(members: &[Entry]) -> Vec<(String, &Entry)> {
     rows
 }
 
-fn notes(roster: &Roster) -> String {
+fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
-    for member in &roster.members {
+    for member in &member_list.members {
         for one in &member.retrying {
             text.push_str(&format!("\n {} {}", member.name, retrying::line(one)));
         }
     }
-    if roster.pause {
+    if member_list.pause {
         text.push_str("\n Maintenance mode: on");
     }
-    if let Some(switchover) = &roster.switchover {
+    if let Some(switchover) = &member_list.switchover {
         text.push_str(&format!("\n Switchover scheduled at: {}", switchover.at));
         for (name, who) in [("from", &switchover.from), ("to", &switchover.to)] {
             if let Some(who) = who {
@@ -241,7 +251,7 @@ fn notes(roster: &Roster) -> String {
             }
         }
     }
-    let old = roster.members.iter().filter(|member| member.old_data > 0);
+    let old = member_list.members.iter().filter(|member| member.old_data > 0);
     let old: Vec<_> =
         old.map(|member| format!("{} {} MB", member.name, megabytes(member.old_data))).collect();
     if !old.is_empty() {
@@ -257,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_see_below_the_table_what_is_tried_without_success() {
+    fn failing_retries_are_shown_below_the_table() {
         let retrying = Retrying {
             what: "reach the store".to_owned(),
             since: 1_795_158_110,
@@ -265,44 +275,61 @@ mod tests {
             cause: "connection refused".to_owned(),
             way_out: "start etcd".to_owned(),
         };
-        let member = Entry { name: "node2".to_owned(), retrying: vec![retrying], ..Entry::default() };
-        let roster = Roster { members: vec![member], ..Roster::default() };
-        let table = write(&roster, "batman", false, Shape::Rows(Format::Pretty));
+        let member =
+            ListedMember { name: "node2".to_owned(), retrying: vec![retrying], ..ListedMember::default() };
+        let member_list = MemberList { members: vec![member], ..MemberList::default() };
+        let table = write(&member_list, "batman", false, ListLayout::Rows(OutputFormat::Pretty));
         let below = table.lines().last().unwrap();
         assert!(below.starts_with(" node2 has tried since 2026-1"), "{below}");
         let rest = "(7 times) to reach the store, without success: connection refused. Solution: start etcd";
         assert!(below.ends_with(rest), "{below}");
-        assert!(!write(&roster, "batman", false, Shape::Rows(Format::Tsv)).contains("success"));
+        assert!(
+            !write(&member_list, "batman", false, ListLayout::Rows(OutputFormat::Tsv)).contains("success")
+        );
     }
 
     /// P168: programs get the same columns as from Patroni.
     #[test]
-    fn only_people_see_how_far_a_copy_is() {
+    fn clone_progress_is_shown_only_in_the_table_format() {
         let copying = Some("10 MB/s, 5 s left".to_owned());
-        let copy =
-            Entry { name: "node2".to_owned(), role: "replica".to_owned(), copying, ..Entry::default() };
-        let roster = Roster { members: vec![copy], ..Roster::default() };
-        for shape in [Shape::Tree, Shape::Rows(Format::Pretty)] {
-            assert!(write(&roster, "batman", false, shape).contains("| 10 MB/s, 5 s left |"), "{shape:?}");
+        let copy = ListedMember {
+            name: "node2".to_owned(),
+            role: "replica".to_owned(),
+            copying,
+            ..ListedMember::default()
+        };
+        let member_list = MemberList { members: vec![copy], ..MemberList::default() };
+        for shape in [ListLayout::Tree, ListLayout::Rows(OutputFormat::Pretty)] {
+            assert!(
+                write(&member_list, "batman", false, shape).contains("| 10 MB/s, 5 s left |"),
+                "{shape:?}"
+            );
         }
-        for format in [Format::Tsv, Format::Json, Format::Yaml] {
-            assert!(!write(&roster, "batman", false, Shape::Rows(format)).contains("MB/s"), "{format:?}");
+        for format in [OutputFormat::Tsv, OutputFormat::Json, OutputFormat::Yaml] {
+            assert!(
+                !write(&member_list, "batman", false, ListLayout::Rows(format)).contains("MB/s"),
+                "{format:?}"
+            );
         }
     }
 
     /// Patroni's columns stay the same even if a member has old data.
     #[test]
     fn the_space_of_old_data_is_shown_where_there_is_some() {
-        let member = |name: &str, old_data| Entry { name: name.to_owned(), old_data, ..Entry::default() };
+        let member = |name: &str, old_data| ListedMember {
+            name: name.to_owned(),
+            old_data,
+            ..ListedMember::default()
+        };
         let shown = |old_data, format| {
             let members = vec![member("n1", 0), member("n2", old_data)];
-            write(&Roster { members, ..Roster::default() }, "batman", false, Shape::Rows(format))
+            write(&MemberList { members, ..MemberList::default() }, "batman", false, ListLayout::Rows(format))
         };
-        let table = shown(48 << 20, Format::Pretty);
+        let table = shown(48 << 20, OutputFormat::Pretty);
         assert!(table.ends_with("\n Old data on disk: n2 48 MB (see quarantine list)"), "{table}");
-        assert!(!shown(0, Format::Pretty).contains("Old data"));
-        let rows: serde_json::Value = serde_json::from_str(&shown(48 << 20, Format::Json)).unwrap();
+        assert!(!shown(0, OutputFormat::Pretty).contains("Old data"));
+        let rows: serde_json::Value = serde_json::from_str(&shown(48 << 20, OutputFormat::Json)).unwrap();
         assert_eq!((rows[0].get("Old data in MB"), &rows[1]["Old data in MB"]), (None, &48.into()));
-        assert_eq!(shown(48 << 20, Format::Tsv), shown(0, Format::Tsv));
+        assert_eq!(shown(48 << 20, OutputFormat::Tsv), shown(0, OutputFormat::Tsv));
     }
 }

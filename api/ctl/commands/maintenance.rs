@@ -9,13 +9,13 @@ use dcs::Moment;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::{Force, Members, Role};
-use crate::cluster::members::{Entry, leader_first};
-use crate::cluster::rest::Answer;
-use crate::cluster::{Reach, Seen, progress, select};
+use crate::cli::{ForceArg, MembersArgs, RoleArg};
+use crate::cluster::members::{ListedMember, leader_first};
+use crate::cluster::rest::MemberResponse;
+use crate::cluster::{ClusterAccess, ClusterSnapshot, progress, select};
 use crate::commands::list_rows;
 use crate::output::prompt::{note, say};
-use crate::output::{Format, prompt, time};
+use crate::output::{OutputFormat, prompt, time};
 
 /// Timeout of a request.
 const SOON: Duration = Duration::from_secs(30);
@@ -25,13 +25,13 @@ const CLONE_PAUSE: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(300);
 
 /// Counts the members on which a request failed.
-pub struct Tally {
+pub struct FailureCount {
     what: &'static str,
     asked: usize,
     failed: usize,
 }
 
-impl Tally {
+impl FailureCount {
     /// Starts a new count.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
@@ -67,12 +67,12 @@ impl Tally {
 /// If standard output is closed.
 pub fn report(
     action: &str,
-    member: &Entry,
-    answer: &anyhow::Result<Answer>,
+    member: &ListedMember,
+    answer: &anyhow::Result<MemberResponse>,
     quiet: bool,
 ) -> anyhow::Result<bool> {
     match answer {
-        Ok(answer @ Answer { code, body }) if *code >= 400 => {
+        Ok(answer @ MemberResponse { code, body }) if *code >= 400 => {
             let (name, advice) = (&member.name, answer.advice());
             say(format!("Failed: {action} for member {name}, status code={code}, ({body}){advice}"))?;
             Ok(false)
@@ -88,15 +88,15 @@ pub fn report(
 /// # Errors
 /// If there is no answer.
 pub async fn ask_member(
-    reach: &Reach,
-    member: &Entry,
+    access: &ClusterAccess,
+    member: &ListedMember,
     method: Method,
     endpoint: &str,
     body: Option<&Value>,
     deadline: Duration,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<MemberResponse> {
     let url = select::api_url(member)?;
-    Ok(reach.rest().ask(url, method, endpoint, body, deadline).await?)
+    Ok(access.rest().ask(url, method, endpoint, body, deadline).await?)
 }
 
 /// Prints the cluster and returns the selected members.
@@ -104,32 +104,37 @@ pub async fn ask_member(
 /// # Errors
 /// If no member has this name or role.
 pub fn choose<'a>(
-    reach: &Reach,
-    seen: &'a Seen,
+    access: &ClusterAccess,
+    seen: &'a ClusterSnapshot,
     names: &[String],
-    role: Role,
-) -> anyhow::Result<Vec<&'a Entry>> {
-    list_rows::show(&seen.roster, reach.cluster(), Format::Pretty)?;
-    select::named(&seen.roster, reach.cluster(), names, role)
+    role: RoleArg,
+) -> anyhow::Result<Vec<&'a ListedMember>> {
+    list_rows::show(&seen.member_list, access.cluster(), OutputFormat::Pretty)?;
+    select::named(&seen.member_list, access.cluster(), names, role)
 }
 
 /// `reload`.
 ///
 /// # Errors
 /// If a member did not accept the request.
-pub async fn reload(reach: &Reach, members: &Members, role: Role, force: &Force) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let chosen = choose(reach, &seen, &members.members, role)?;
+pub async fn reload(
+    access: &ClusterAccess,
+    members: &MembersArgs,
+    role: RoleArg,
+    force: &ForceArg,
+) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let chosen = choose(access, &seen, &members.members, role)?;
     select::agreed(&chosen, force.force, "reload")?;
-    let mut tally = Tally::new("reload");
+    let mut tally = FailureCount::new("reload");
     for member in chosen {
-        let answer = ask_member(reach, member, Method::POST, "reload", None, SOON).await;
+        let answer = ask_member(access, member, Method::POST, "reload", None, SOON).await;
         let name = &member.name;
         let done = match &answer {
-            Ok(Answer { code: 200, .. }) => {
+            Ok(MemberResponse { code: 200, .. }) => {
                 say(format!("No changes to apply on member {name}")).map(|()| true)
             }
-            Ok(Answer { code: 202, .. }) => {
+            Ok(MemberResponse { code: 202, .. }) => {
                 let within = seen.loop_wait.as_secs();
                 say(format!(
                     "Reload request received for member {name} and will be processed within {within} seconds"
@@ -148,16 +153,16 @@ pub async fn reload(reach: &Reach, members: &Members, role: Role, force: &Force)
 /// # Errors
 /// If a member did not start the copy, or the copy failed.
 pub async fn reinit(
-    reach: &Reach,
-    members: &Members,
+    access: &ClusterAccess,
+    members: &MembersArgs,
     from_leader: bool,
     wait: bool,
-    force: &Force,
+    force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
+    let seen = access.look().await?;
     let mut names = members.members.clone();
     if names.is_empty() {
-        let replicas = choose(reach, &seen, &[], Role::Replica)?;
+        let replicas = choose(access, &seen, &[], RoleArg::Replica)?;
         if force.force {
             bail!("name the members to reinitialize: --force never means all of them");
         }
@@ -167,30 +172,35 @@ pub async fn reinit(
         names.push(prompt::prompt(&question, None, advice)?);
     }
     let chosen = if members.members.is_empty() {
-        select::named(&seen.roster, reach.cluster(), &names, Role::Replica)?
+        select::named(&seen.member_list, access.cluster(), &names, RoleArg::Replica)?
     } else {
-        choose(reach, &seen, &names, Role::Replica)?
+        choose(access, &seen, &names, RoleArg::Replica)?
     };
     select::agreed(&chosen, force.force, "reinitialize")?;
-    let mut tally = Tally::new("reinitialize");
+    let mut tally = FailureCount::new("reinitialize");
     let mut started = Vec::new();
     for member in chosen {
-        let accepted = start_clone(reach, member, from_leader, force.force).await?;
+        let accepted = start_clone(access, member, from_leader, force.force).await?;
         tally.count(accepted);
         if accepted {
             started.push(member);
         }
     }
     if wait {
-        await_clones(reach, started, &mut tally).await?;
+        await_clones(access, started, &mut tally).await?;
     }
     tally.end()
 }
 
-async fn start_clone(reach: &Reach, member: &Entry, from_leader: bool, force: bool) -> anyhow::Result<bool> {
+async fn start_clone(
+    access: &ClusterAccess,
+    member: &ListedMember,
+    from_leader: bool,
+    force: bool,
+) -> anyhow::Result<bool> {
     let mut body = json!({ "force": force, "from_leader": from_leader });
     loop {
-        let answer = ask_member(reach, member, Method::POST, "reinitialize", Some(&body), SOON).await;
+        let answer = ask_member(access, member, Method::POST, "reinitialize", Some(&body), SOON).await;
         let accepted = report("reinitialize", member, &answer, false)?;
         let busy = matches!(&answer, Ok(answer) if answer.body.trim_end().ends_with(" already in progress"));
         let again = !accepted && busy && body.get("force") == Some(&Value::Bool(false));
@@ -202,7 +212,11 @@ async fn start_clone(reach: &Reach, member: &Entry, from_leader: bool, force: bo
 }
 
 /// Waits for the copies and prints their progress. Counts failures.
-async fn await_clones(reach: &Reach, mut left: Vec<&Entry>, tally: &mut Tally) -> anyhow::Result<()> {
+async fn await_clones(
+    access: &ClusterAccess,
+    mut left: Vec<&ListedMember>,
+    tally: &mut FailureCount,
+) -> anyhow::Result<()> {
     let mut shown = 0;
     let mut told: BTreeMap<&str, (Moment, String)> = BTreeMap::new();
     while !left.is_empty() {
@@ -214,7 +228,7 @@ async fn await_clones(reach: &Reach, mut left: Vec<&Entry>, tally: &mut Tally) -
         tokio::time::sleep(CLONE_PAUSE).await;
         let mut still = Vec::new();
         for member in left {
-            let answer = ask_member(reach, member, Method::GET, "patroni", None, SOON).await;
+            let answer = ask_member(access, member, Method::GET, "patroni", None, SOON).await;
             let body = answer.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok());
             let word = |path: &str| body.as_ref()?.pointer(path)?.as_str();
             let (heard, far) = told.entry(&member.name).or_insert_with(|| (Moment::now(), String::new()));
@@ -255,17 +269,22 @@ async fn await_clones(reach: &Reach, mut left: Vec<&Entry>, tally: &mut Tally) -
 ///
 /// # Errors
 /// If a member did not accept the request.
-pub async fn flush_restart(reach: &Reach, names: &[String], role: Role, force: &Force) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let chosen = choose(reach, &seen, names, role)?;
+pub async fn flush_restart(
+    access: &ClusterAccess,
+    names: &[String],
+    role: RoleArg,
+    force: &ForceArg,
+) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let chosen = choose(access, &seen, names, role)?;
     select::agreed(&chosen, force.force, "flush")?;
-    let mut tally = Tally::new("flush");
+    let mut tally = FailureCount::new("flush");
     for member in chosen {
         if member.scheduled_restart.is_none() {
             say(format!("No scheduled restart for member {}", member.name))?;
             continue;
         }
-        let answer = ask_member(reach, member, Method::DELETE, "restart", None, SOON).await;
+        let answer = ask_member(access, member, Method::DELETE, "restart", None, SOON).await;
         tally.count(report("flush scheduled restart", member, &answer, false)?);
     }
     tally.end()
@@ -275,13 +294,13 @@ pub async fn flush_restart(reach: &Reach, names: &[String], role: Role, force: &
 ///
 /// # Errors
 /// If the switchover could not be cancelled.
-pub async fn flush_switchover(reach: &Reach) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
+pub async fn flush_switchover(access: &ClusterAccess) -> anyhow::Result<()> {
+    let seen = access.look().await?;
     let Some(revision) = seen.wish_revision()? else { return say("No pending scheduled switchover") };
     for member in leader_first(&seen) {
-        match ask_member(reach, member, Method::DELETE, "switchover", None, SOON).await {
-            Ok(Answer { code: 200, body }) => return say(format!("Success: {body}")),
-            Ok(Answer { code: 404, body }) => bail!("{body}"),
+        match ask_member(access, member, Method::DELETE, "switchover", None, SOON).await {
+            Ok(MemberResponse { code: 200, body }) => return say(format!("Success: {body}")),
+            Ok(MemberResponse { code: 404, body }) => bail!("{body}"),
             Ok(answer) => {
                 let (name, code, advice) = (&member.name, answer.code, answer.advice());
                 say(format!("Failed: member={name}, status_code={code}, ({}){advice}", answer.body))?;
@@ -289,9 +308,9 @@ pub async fn flush_switchover(reach: &Reach) -> anyhow::Result<()> {
             Err(error) => note(format!("Member {} is not accessible: {error:#}", member.name)),
         }
     }
-    let (stamp, cluster) = (time::stamp(true), reach.cluster());
+    let (stamp, cluster) = (time::stamp(true), access.cluster());
     say(format!("{stamp} Could not find any accessible member of cluster {cluster}, falling back to DCS"))?;
-    reach.clear_wish(revision).await?;
+    access.clear_wish(revision).await?;
     say("Success: scheduled switchover deleted")
 }
 
@@ -299,19 +318,19 @@ pub async fn flush_switchover(reach: &Reach) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a member did not accept the request.
-pub async fn handover(reach: &Reach, members: &Members, force: &Force) -> anyhow::Result<()> {
+pub async fn handover(access: &ClusterAccess, members: &MembersArgs, force: &ForceArg) -> anyhow::Result<()> {
     if members.members.is_empty() {
         bail!("name the members whose daemon shall stop: matriarchctl handover CLUSTER MEMBER");
     }
-    let seen = reach.look().await?;
-    let chosen = choose(reach, &seen, &members.members, Role::Any)?;
+    let seen = access.look().await?;
+    let chosen = choose(access, &seen, &members.members, RoleArg::Any)?;
     select::agreed(&chosen, force.force, "stop the daemon of")?;
-    let mut tally = Tally::new("handover");
+    let mut tally = FailureCount::new("handover");
     for member in chosen {
-        let work = ask_member(reach, member, Method::POST, "matriarch/handover", None, SOON);
-        let answer = progress::shown(reach, work).await;
+        let work = ask_member(access, member, Method::POST, "matriarch/handover", None, SOON);
+        let answer = progress::shown(access, work).await;
         let done = match &answer {
-            Ok(Answer { code: 501 | 404, .. }) => {
+            Ok(MemberResponse { code: 501 | 404, .. }) => {
                 say(format!("Failed: member {} does not run matriarch", member.name)).map(|()| false)
             }
             other => report("handover", member, other, false),

@@ -5,30 +5,30 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::json;
 
-use crate::cli::Pause;
+use crate::cli::PauseArgs;
 use crate::cluster::members::leader_first;
-use crate::cluster::{Reach, Seen, patch_config};
+use crate::cluster::{ClusterAccess, ClusterSnapshot, patch_config};
 use crate::output::prompt::say;
 
 /// Pauses the cluster if `on` is true, otherwise resumes it.
 ///
 /// # Errors
 /// If nothing was changed, or with `--wait`, if a member did not react in time.
-pub async fn set(reach: &Reach, on: bool, wanted: &Pause) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
+pub async fn set(access: &ClusterAccess, on: bool, wanted: &PauseArgs) -> anyhow::Result<()> {
+    let seen = access.look().await?;
     if seen.modes.pause == on {
         bail!("Cluster is {} paused", if on { "already" } else { "not" });
     }
     let what = format!("{} cluster management", if on { "pause" } else { "resume" });
-    patch_config::send(reach, &seen, "pause", &json!(on.then_some(true)), &what).await?;
-    if wanted.wait { wait(reach, on, &seen).await } else { done(on) }
+    patch_config::send(access, &seen, "pause", &json!(on.then_some(true)), &what).await?;
+    if wanted.wait { wait(access, on, &seen).await } else { done(on) }
 }
 
 fn done(on: bool) -> anyhow::Result<()> {
     say(format!("Success: cluster management is {}", if on { "paused" } else { "resumed" }))
 }
 
-async fn wait(reach: &Reach, on: bool, seen: &Seen) -> anyhow::Result<()> {
+async fn wait(access: &ClusterAccess, on: bool, seen: &ClusterSnapshot) -> anyhow::Result<()> {
     let action = if on { "pause" } else { "resume" };
     say(format!("'{action}' request sent, waiting until it is recognized by all nodes"))?;
     let known: Vec<&str> = leader_first(seen).map(|member| member.name.as_str()).collect();
@@ -37,10 +37,10 @@ async fn wait(reach: &Reach, on: bool, seen: &Seen) -> anyhow::Result<()> {
         late.map(|(name, _)| name.to_string()).collect()
     };
     let limit = seen.loop_wait + Duration::from_secs(1);
-    if reach.until(limit, |view| behind(view).is_empty()).await?.is_some() {
+    if access.until(limit, |view| behind(view).is_empty()).await?.is_some() {
         return done(on);
     }
-    let names = behind(&reach.view().await?);
+    let names = behind(&access.view().await?);
     if names.is_empty() {
         return done(on);
     }

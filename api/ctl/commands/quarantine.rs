@@ -8,29 +8,29 @@ use clap::Subcommand;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::{Force, Members, Role};
-use crate::cluster::Reach;
-use crate::cluster::members::Entry;
+use crate::cli::{ForceArg, MembersArgs, RoleArg};
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::ListedMember;
 use crate::cluster::select;
-use crate::cluster::settings::Settings;
+use crate::cluster::settings::CtlSettings;
 use crate::commands::approvals;
-use crate::commands::maintenance::Tally;
+use crate::commands::maintenance::FailureCount;
 use crate::output::prompt::{confirm, note, say};
-use crate::output::{Cell, Format, Sheet, report};
+use crate::output::{Cell, OutputFormat, OutputTable, report};
 
 /// Timeout of a member. It is long, because calculating the size of an entry takes time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What to do with the quarantine.
 #[derive(Debug, Subcommand)]
-pub enum Quarantine {
+pub enum QuarantineCommand {
     /// Show the entries of every member's quarantine
     List {
         #[command(flatten)]
-        members: Members,
+        members: MembersArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
     /// Show one entry: its ticket, what was known when it was made, its size
     Show {
@@ -51,7 +51,7 @@ pub enum Quarantine {
         /// The name of the entry, as shown by quarantine list
         entry: String,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Delete an entry permanently. If other members have all its data, one person types the three
     /// words that the member's log shows; otherwise two people must agree
@@ -72,42 +72,43 @@ pub enum Quarantine {
 ///
 /// # Errors
 /// If a member does not answer, or the entry does not exist.
-pub async fn quarantine(settings: &Settings, verb: &Quarantine) -> anyhow::Result<()> {
+pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> anyhow::Result<()> {
     match verb {
-        Quarantine::List { members, format } => {
-            list(&Reach::open(settings, members.cluster.as_deref()).await?, &members.members, *format).await
+        QuarantineCommand::List { members, format } => {
+            list(&ClusterAccess::open(settings, members.cluster.as_deref()).await?, &members.members, *format)
+                .await
         }
-        Quarantine::Show { cluster, member, entry } => {
-            let reach = Reach::open(settings, Some(cluster)).await?;
-            let seen = reach.look().await?;
-            let member = select::one(&seen.roster, reach.cluster(), None, Some(member))?;
-            show(&reach, member, entry).await
+        QuarantineCommand::Show { cluster, member, entry } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.look().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            show(&access, member, entry).await
         }
-        Quarantine::Restore { cluster, member, entry, force } => {
-            let reach = Reach::open(settings, Some(cluster)).await?;
-            let seen = reach.look().await?;
-            let member = select::one(&seen.roster, reach.cluster(), None, Some(member))?;
+        QuarantineCommand::Restore { cluster, member, entry, force } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.look().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             let question = format!("Shall {entry} take the place of the data directory of {}?", member.name);
             if !force.force && !confirm(&question)? {
                 bail!("not confirmed, so nothing was changed");
             }
-            restore(&reach, member, entry).await
+            restore(&access, member, entry).await
         }
-        Quarantine::Purge { cluster, member, entry, reason } => {
-            let reach = Reach::open(settings, Some(cluster)).await?;
-            let seen = reach.look().await?;
-            let member = select::one(&seen.roster, reach.cluster(), None, Some(member))?;
-            approvals::ask(&reach, member, &json!({"act": "purge", "object": entry, "reason": reason})).await
+        QuarantineCommand::Purge { cluster, member, entry, reason } => {
+            let access = ClusterAccess::open(settings, Some(cluster)).await?;
+            let seen = access.look().await?;
+            let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
+            approvals::ask(&access, member, &json!({"act": "purge", "object": entry, "reason": reason})).await
         }
     }
 }
 
-async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let mut tally = Tally::new("asking for the quarantine");
+async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let mut tally = FailureCount::new("asking for the quarantine");
     let mut rows = Vec::new();
-    for member in select::named(&seen.roster, reach.cluster(), names, Role::Any)? {
-        let told = ask(reach, member, "quarantine").await.and_then(|told| {
+    for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
+        let told = ask(access, member, "quarantine").await.and_then(|told| {
             let told = told.context("it has no quarantine")?;
             told.get("entries").and_then(Value::as_array).cloned().context("its answer has another format")
         });
@@ -117,9 +118,9 @@ async fn list(reach: &Reach, names: &[String], format: Format) -> anyhow::Result
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
     }
-    let title = format!(" Cluster: {} ({}) ", reach.cluster(), seen.roster.identity);
+    let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
     let columns = ["Member", "Entry", "Kind", "At", "Why", "Problem"].map(str::to_owned).to_vec();
-    say(Sheet { title, columns, rows, sparse: false }.write(format, "\t"))?;
+    say(OutputTable { title, columns, rows, sparse: false }.write(format, "\t"))?;
     tally.end()
 }
 
@@ -128,9 +129,9 @@ fn row(member: &str, entry: &Value) -> Vec<Cell> {
     vec![Cell::text(member), text("entry"), text("kind"), text("at"), text("why"), text("problem")]
 }
 
-async fn show(reach: &Reach, member: &Entry, entry: &str) -> anyhow::Result<()> {
+async fn show(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
     let told =
-        ask(reach, member, &format!("quarantine/{entry}")).await.with_context(|| member.name.clone())?;
+        ask(access, member, &format!("quarantine/{entry}")).await.with_context(|| member.name.clone())?;
     let Some(told) = told else {
         bail!("the quarantine of {} has no entry {entry:?}: see matriarchctl quarantine list", member.name);
     };
@@ -138,9 +139,9 @@ async fn show(reach: &Reach, member: &Entry, entry: &str) -> anyhow::Result<()> 
     report::tell(|| told.clone(), text)
 }
 
-async fn restore(reach: &Reach, member: &Entry, entry: &str) -> anyhow::Result<()> {
+async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
     let (url, body) = (select::api_url(member)?, json!({"entry": entry}));
-    let answer = reach.rest().ask(url, Method::POST, "reinitialize", Some(&body), PATIENCE).await?;
+    let answer = access.rest().ask(url, Method::POST, "reinitialize", Some(&body), PATIENCE).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", member.name);
     }
@@ -154,9 +155,13 @@ async fn restore(reach: &Reach, member: &Entry, entry: &str) -> anyhow::Result<(
 ///
 /// # Errors
 /// If the member does not answer or refuses.
-pub async fn ask(reach: &Reach, member: &Entry, endpoint: &str) -> anyhow::Result<Option<Value>> {
+pub async fn ask(
+    access: &ClusterAccess,
+    member: &ListedMember,
+    endpoint: &str,
+) -> anyhow::Result<Option<Value>> {
     let url = select::api_url(member)?;
-    let answer = reach.rest().ask(url, Method::GET, endpoint, None, PATIENCE).await?;
+    let answer = access.rest().ask(url, Method::GET, endpoint, None, PATIENCE).await?;
     match answer.code {
         200 => serde_json::from_str(&answer.body).map(Some).context("it answered no JSON"),
         404 => Ok(None),

@@ -10,13 +10,13 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::cli::{Query, Role};
-use crate::cluster::Reach;
+use crate::cli::{QueryArgs, RoleArg};
+use crate::cluster::ClusterAccess;
 use crate::cluster::input_file;
 use crate::cluster::{pgpass, select};
 use crate::output::prompt::{self, note, say};
 use crate::output::time;
-use crate::output::{Cell, Sheet};
+use crate::output::{Cell, OutputTable};
 
 /// Timeout for opening a connection.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If there is no such member, or PostgreSQL returns an error. With `--watch`, errors are printed
 /// and the query is repeated.
-pub async fn query(reach: &Reach, wanted: &Query) -> anyhow::Result<()> {
+pub async fn query(access: &ClusterAccess, wanted: &QueryArgs) -> anyhow::Result<()> {
     let sql = match (&wanted.command, &wanted.file) {
         (Some(sql), _) => sql.clone(),
         (None, Some(file)) => input_file::read(file)?,
@@ -42,7 +42,7 @@ pub async fn query(reach: &Reach, wanted: &Query) -> anyhow::Result<()> {
         let round = async {
             let open = match session.take() {
                 Some(open) => open,
-                None => Session::open(reach, wanted, password.as_deref()).await?,
+                None => QuerySession::open(access, wanted, password.as_deref()).await?,
             };
             let sheet = open.run(&sql).await?;
             // After an error, select the member again, because the leader may have changed.
@@ -61,18 +61,23 @@ pub async fn query(reach: &Reach, wanted: &Query) -> anyhow::Result<()> {
     }
 }
 
-struct Session {
+struct QuerySession {
     client: Client,
     member: String,
     // Dropping this closes the connection.
     _connection: tokio::task::JoinSet<()>,
 }
 
-impl Session {
-    async fn open(reach: &Reach, wanted: &Query, password: Option<&str>) -> anyhow::Result<Self> {
-        let seen = reach.look().await?;
-        let role = wanted.whom.role;
-        let member = select::one(&seen.roster, reach.cluster(), role, wanted.whom.member.as_deref())?;
+impl QuerySession {
+    async fn open(
+        access: &ClusterAccess,
+        wanted: &QueryArgs,
+        password: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        let seen = access.look().await?;
+        let role = wanted.member_choice.role;
+        let member =
+            select::one(&seen.member_list, access.cluster(), role, wanted.member_choice.member.as_deref())?;
         let Some(host) = &member.host else {
             bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
         };
@@ -108,11 +113,11 @@ impl Session {
     }
 
     /// Checks the role in PostgreSQL itself, because the store may be behind.
-    async fn check_role(&self, role: Option<Role>) -> anyhow::Result<()> {
+    async fn check_role(&self, role: Option<RoleArg>) -> anyhow::Result<()> {
         let wants_recovery = match role {
-            None | Some(Role::Any | Role::Leader) => return Ok(()),
-            Some(Role::Primary) => false,
-            Some(Role::Replica | Role::Standby | Role::StandbyLeader) => true,
+            None | Some(RoleArg::Any | RoleArg::Leader) => return Ok(()),
+            Some(RoleArg::Primary) => false,
+            Some(RoleArg::Replica | RoleArg::Standby | RoleArg::StandbyLeader) => true,
         };
         let row = self.client.query_one("SELECT pg_catalog.pg_is_in_recovery()", &[]).await.map_err(told)?;
         let recovers: bool = row.try_get(0).map_err(told)?;
@@ -123,14 +128,14 @@ impl Session {
         bail!("{} is {is}: the cluster is changing its leader, try again in a moment", self.member)
     }
 
-    async fn run(&self, sql: &str) -> anyhow::Result<Sheet> {
+    async fn run(&self, sql: &str) -> anyhow::Result<OutputTable> {
         // Only a single statement has known column types. For several statements, show the last
         // result as text.
         let types: Vec<Type> = match self.client.prepare(sql).await {
             Ok(statement) => statement.columns().iter().map(|column| column.type_().clone()).collect(),
             Err(_) => Vec::new(),
         };
-        let mut sheet = Sheet::default();
+        let mut sheet = OutputTable::default();
         let answers = self.client.simple_query(sql).await.map_err(told);
         for answer in answers.with_context(|| format!("{} refused the SQL", self.member))? {
             match answer {

@@ -7,10 +7,10 @@ use anyhow::bail;
 use futures::future::join_all;
 use http::Method;
 
-use crate::cluster::Reach;
-use crate::cluster::members::Roster;
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::MemberList;
 use crate::commands::list_rows;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::output::prompt::{insist, say};
 
 /// Timeout for checking if a member is running.
@@ -20,9 +20,9 @@ const MEMBER: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If a member is running or an answer is wrong. Then nothing is deleted.
-pub async fn remove(reach: &Reach, format: Format) -> anyhow::Result<()> {
-    let cluster = reach.cluster();
-    let view = reach.view().await?;
+pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Result<()> {
+    let cluster = access.cluster();
+    let view = access.view().await?;
     let protected = view.config.as_ref().is_some_and(|config| api::protects(&config.value));
     if protected && view.unprotected.is_none() {
         bail!(
@@ -30,9 +30,9 @@ pub async fn remove(reach: &Reach, format: Format) -> anyhow::Result<()> {
              approvals ask, with the act forget; nothing was removed"
         );
     }
-    let roster = Roster::from_view(&view);
-    list_rows::show(&roster, cluster, format)?;
-    let alive = alive(reach, &roster).await;
+    let member_list = MemberList::from_view(&view);
+    list_rows::show(&member_list, cluster, format)?;
+    let alive = alive(access, &member_list).await;
     if !alive.is_empty() {
         bail!(
             "{} of {cluster} would write the records again at once: stop the daemon there first, and nothing was removed",
@@ -54,15 +54,15 @@ pub async fn remove(reach: &Reach, format: Format) -> anyhow::Result<()> {
             bail!("You did not specify the current leader of the cluster: nothing was removed");
         }
     }
-    reach.remove().await?;
+    access.remove().await?;
     say(format!("the records of {cluster} are removed; data directories stay as they are"))
 }
 
 /// Returns the members whose daemon answers.
-async fn alive(reach: &Reach, roster: &Roster) -> Vec<String> {
-    let asked = roster.members.iter().map(|member| async {
+async fn alive(access: &ClusterAccess, member_list: &MemberList) -> Vec<String> {
+    let asked = member_list.members.iter().map(|member| async {
         let url = member.api_url.as_deref()?;
-        let answer = reach.rest().ask(url, Method::GET, "liveness", None, MEMBER).await;
+        let answer = access.rest().ask(url, Method::GET, "liveness", None, MEMBER).await;
         answer.is_ok().then(|| member.name.clone())
     });
     join_all(asked).await.into_iter().flatten().collect()

@@ -6,11 +6,11 @@ use anyhow::bail;
 use http::Method;
 use serde_json::{Map, Value, json};
 
-use crate::cli::Restart;
-use crate::cluster::members::{Entry, Roster};
-use crate::cluster::rest::Answer;
-use crate::cluster::{Reach, progress, select};
-use crate::commands::maintenance::{Tally, ask_member, choose, report};
+use crate::cli::RestartArgs;
+use crate::cluster::members::{ListedMember, MemberList};
+use crate::cluster::rest::MemberResponse;
+use crate::cluster::{ClusterAccess, progress, select};
+use crate::commands::maintenance::{FailureCount, ask_member, choose, report};
 use crate::output::prompt::{note, say};
 use crate::output::{prompt, time};
 
@@ -34,10 +34,10 @@ const LIMITS: [&str; 5] = [
 ///
 /// # Errors
 /// If a member was not restarted.
-pub async fn restart(reach: &Reach, wanted: &Restart) -> anyhow::Result<()> {
+pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Result<()> {
     let force = wanted.force.force;
-    let seen = reach.look().await?;
-    let mut members = choose(reach, &seen, &wanted.members.members, wanted.role)?;
+    let seen = access.look().await?;
+    let mut members = choose(access, &seen, &wanted.members.members, wanted.role)?;
     let scheduled = match &wanted.scheduled {
         None if !force => {
             let question = format!("When should the restart take place (e.g. {}) ", time::in_an_hour());
@@ -84,45 +84,45 @@ pub async fn restart(reach: &Reach, wanted: &Restart) -> anyhow::Result<()> {
     if let Some(timeout) = &wanted.timeout {
         content.insert("timeout".to_owned(), json!(timeout));
     }
-    let is_whole = members.len() > 1 && members.len() == seen.roster.members.len();
+    let is_whole = members.len() > 1 && members.len() == seen.member_list.members.len();
     let is_plain = at.is_none() && version.is_empty() && !seen.modes.pause && !seen.modes.standby_cluster;
     let hands_over = is_whole && is_plain && !leader_first;
-    restart_each(reach, &members, Value::Object(content), force && at.is_some(), hands_over).await
+    restart_each(access, &members, Value::Object(content), force && at.is_some(), hands_over).await
 }
 
 /// Returns true if the restart lowers a limit that replicas may not have below the primary's. Then
 /// the replicas can use the new value only after the primary.
-fn lowers_a_limit(leader: &Entry) -> bool {
+fn lowers_a_limit(leader: &ListedMember) -> bool {
     let number = |text: &str| text.parse::<u64>().ok();
     leader.pending_reason.iter().any(|(name, old, new)| {
         LIMITS.contains(&name.as_str()) && number(new).zip(number(old)).is_some_and(|(new, old)| new < old)
     })
 }
 
-fn streams(member: &Entry) -> bool {
+fn streams(member: &ListedMember) -> bool {
     member.state == "streaming"
 }
 
 /// Waits until the members are as wanted, at most [`HANDOVER`]. Returns false if they are not.
-async fn wait(reach: &Reach, wanted: impl Fn(&Roster) -> bool) -> anyhow::Result<bool> {
-    let found = reach.until(HANDOVER, |view| wanted(&Roster::from_view(view)));
-    Ok(progress::shown(reach, found).await?.is_some())
+async fn wait(access: &ClusterAccess, wanted: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
+    let found = access.until(HANDOVER, |view| wanted(&MemberList::from_view(view)));
+    Ok(progress::shown(access, found).await?.is_some())
 }
 
 /// Lets another member lead, so that clients can write during the restart. This also restarts
 /// Postgres on the old leader. Returns false if no member can take its place.
-async fn hand_over(reach: &Reach, leader: &Entry) -> anyhow::Result<bool> {
+async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Result<bool> {
     let name = &leader.name;
     // The replicas have just been restarted. If none is ready in time, the switchover says why.
-    let synchronous = reach.look().await?.modes.synchronous;
-    wait(reach, |roster| {
-        let may_lead = |member: &Entry| !synchronous || member.role.ends_with("_standby");
-        roster.members.iter().any(|member| streams(member) && may_lead(member))
+    let synchronous = access.look().await?.modes.synchronous;
+    wait(access, |member_list| {
+        let may_lead = |member: &ListedMember| !synchronous || member.role.ends_with("_standby");
+        member_list.members.iter().any(|member| streams(member) && may_lead(member))
     })
     .await?;
     let body = json!({ "leader": name });
-    let work = ask_member(reach, leader, Method::POST, "switchover", Some(&body), HANDOVER);
-    let answer = progress::shown(reach, work).await?;
+    let work = ask_member(access, leader, Method::POST, "switchover", Some(&body), HANDOVER);
+    let answer = progress::shown(access, work).await?;
     let text = answer.body.trim();
     if answer.code == 412 || text.ends_with("failed") {
         note(format!("{name} stays the leader during its restart: {text}"));
@@ -135,49 +135,52 @@ async fn hand_over(reach: &Reach, leader: &Entry) -> anyhow::Result<bool> {
         );
     }
     say(format!("{}, before {name} is restarted", answer.body.trim()))?;
-    let follows = |roster: &Roster| {
-        let runs =
-            |member: &Entry| !member.leads() && matches!(member.state.as_str(), "streaming" | "running");
-        roster.leader().is_some() && roster.member(name).is_some_and(runs)
+    let follows = |member_list: &MemberList| {
+        let runs = |member: &ListedMember| {
+            !member.leads() && matches!(member.state.as_str(), "streaming" | "running")
+        };
+        member_list.leader().is_some() && member_list.member(name).is_some_and(runs)
     };
-    if !wait(reach, follows).await? {
+    if !wait(access, follows).await? {
         bail!("{name} does not run as a replica after {HANDOVER:?}: look at matriarchctl why");
     }
     Ok(true)
 }
 
 async fn restart_each(
-    reach: &Reach,
-    members: &[&Entry],
+    access: &ClusterAccess,
+    members: &[&ListedMember],
     content: Value,
     replace: bool,
     hands_over: bool,
 ) -> anyhow::Result<()> {
-    let mut tally = Tally::new("restart");
+    let mut tally = FailureCount::new("restart");
     let mut left = members.iter();
     while let Some(member) = left.next() {
-        if hands_over && member.leads() && hand_over(reach, member).await? {
+        if hands_over && member.leads() && hand_over(access, member).await? {
             say(format!("Success: restart on member {}", member.name))?;
             tally.count(true);
             continue;
         }
         if replace && member.scheduled_restart.is_some() {
-            let answer = ask_member(reach, member, Method::DELETE, "restart", None, SOON).await;
+            let answer = ask_member(access, member, Method::DELETE, "restart", None, SOON).await;
             report("flush scheduled restart", member, &answer, true)?;
         }
-        let work = ask_member(reach, member, Method::POST, "restart", Some(&content), RESTART);
-        let answer = progress::shown(reach, work).await;
+        let work = ask_member(access, member, Method::POST, "restart", Some(&content), RESTART);
+        let answer = progress::shown(access, work).await;
         let name = &member.name;
         let done = match &answer {
-            Ok(Answer { code: 200, .. }) => say(format!("Success: restart on member {name}")).map(|()| true),
-            Ok(Answer { code: 202, .. }) => {
+            Ok(MemberResponse { code: 200, .. }) => {
+                say(format!("Success: restart on member {name}")).map(|()| true)
+            }
+            Ok(MemberResponse { code: 202, .. }) => {
                 say(format!("Success: restart scheduled on member {name}")).map(|()| true)
             }
             // The restart was not needed on this member.
-            Ok(Answer { body, .. }) if body == "restart conditions are not satisfied" => {
+            Ok(MemberResponse { body, .. }) if body == "restart conditions are not satisfied" => {
                 say(format!("Skipped: member {name}, {body}")).map(|()| true)
             }
-            Ok(Answer { code: 409, .. }) => {
+            Ok(MemberResponse { code: 409, .. }) => {
                 say(format!("Failed: another restart is already scheduled on member {name}")).map(|()| false)
             }
             other => report("restart", member, other, false),
@@ -186,15 +189,15 @@ async fn restart_each(
         tally.count(done);
         // One replica at a time, so that the others can replace the leader.
         let must_stream = done && hands_over && !member.leads();
-        if must_stream && !wait(reach, |roster| roster.member(name).is_none_or(streams)).await? {
+        if must_stream && !wait(access, |member_list| member_list.member(name).is_none_or(streams)).await? {
             bail!("stopped at {name}, which does not stream after {HANDOVER:?}: look at matriarchctl why");
         }
         let names: Vec<&str> = left.clone().map(|member| member.name.as_str()).collect();
         // If a restart is already scheduled there, continue with the next member.
-        let harmless = matches!(&answer, Ok(Answer { code: 409, .. }));
+        let harmless = matches!(&answer, Ok(MemberResponse { code: 409, .. }));
         if !done && !harmless && !names.is_empty() {
             // The member is healthy if it only denied access.
-            let denied = answer.as_ref().map(Answer::advice).ok().filter(|advice| !advice.is_empty());
+            let denied = answer.as_ref().map(MemberResponse::advice).ok().filter(|advice| !advice.is_empty());
             let next = denied
                 .map_or_else(|| format!(". Look at {name} before you restart the others"), str::to_owned);
             bail!("stopped at {name}, which was not restarted; not tried: {}{next}", names.join(", "));
@@ -203,7 +206,7 @@ async fn restart_each(
     tally.end()
 }
 
-fn agree_to_restart(members: &[&Entry], wanted: &Restart, at: Option<&str>) -> anyhow::Result<()> {
+fn agree_to_restart(members: &[&ListedMember], wanted: &RestartArgs, at: Option<&str>) -> anyhow::Result<()> {
     let Some(at) = at else { return select::agreed(members, wanted.force.force, "restart") };
     let question = if wanted.pending {
         "The nodes needing a restart will be identified at the scheduled time, and might be different from the \

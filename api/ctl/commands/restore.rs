@@ -7,8 +7,8 @@ use anyhow::{Context, bail};
 use http::Method;
 use serde_json::json;
 
-use crate::cli::Restore;
-use crate::cluster::{Reach, members, progress, select};
+use crate::cli::RestoreArgs;
+use crate::cluster::{ClusterAccess, members, progress, select};
 use crate::commands::backup;
 use crate::commands::maintenance::ask_member;
 use crate::output::prompt::{confirm, say};
@@ -26,15 +26,15 @@ const ANSWER: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If there is no leader, or a check refuses. Then the cluster goes on with its present data.
-pub async fn restore(reach: &Reach, wanted: &Restore) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
-    let leader = select::one(&seen.roster, reach.cluster(), None, None)?;
+pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Result<()> {
+    let seen = access.look().await?;
+    let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     if let Some(to) = &wanted.to {
-        backup::restore(reach, leader, to).await?;
+        backup::restore(access, leader, to).await?;
         return say("To put it in the place of the cluster's data: matriarchctl restore --accept");
     }
     let question = if wanted.accept {
-        let copy = backup::read(reach, leader).await?.copy.filter(|copy| copy.socket.is_some());
+        let copy = backup::read(access, leader).await?.copy.filter(|copy| copy.socket.is_some());
         let copy = copy.with_context(|| {
             format!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
         })?;
@@ -51,12 +51,12 @@ pub async fn restore(reach: &Reach, wanted: &Restore) -> anyhow::Result<()> {
     }
     let work = if wanted.accept { "accept" } else { "undo" };
     let body = json!({"work": work});
-    let asked = ask_member(reach, leader, Method::POST, "backups", Some(&body), EXCHANGE);
-    let answer = progress::shown(reach, asked).await?;
+    let asked = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE);
+    let answer = progress::shown(access, asked).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", leader.name);
     }
-    tokio::time::timeout(PROMOTION, promoted(reach, leader))
+    tokio::time::timeout(PROMOTION, promoted(access, leader))
         .await
         .with_context(|| format!("{} does not take writes yet: see matriarchctl why", leader.name))?;
     say(format!("{} takes writes again. The other members follow it: see matriarchctl list", leader.name))?;
@@ -67,8 +67,8 @@ pub async fn restore(reach: &Reach, wanted: &Restore) -> anyhow::Result<()> {
 }
 
 /// Waits until the member takes writes.
-async fn promoted(reach: &Reach, leader: &members::Entry) {
-    while !ask_member(reach, leader, Method::GET, "primary", None, ANSWER)
+async fn promoted(access: &ClusterAccess, leader: &members::ListedMember) {
+    while !ask_member(access, leader, Method::GET, "primary", None, ANSWER)
         .await
         .is_ok_and(|answer| answer.code == 200)
     {

@@ -6,8 +6,8 @@ use config::NodeName;
 use dcs::{ClusterView, Member};
 use serde_json::{Map, Value, json};
 
-use crate::cli::{ClusterName, Force};
-use crate::cluster::{Reach, patch_config, progress};
+use crate::cli::{ClusterArg, ForceArg};
+use crate::cluster::{ClusterAccess, patch_config, progress};
 use crate::commands::switchover;
 use crate::output::prompt::say;
 use crate::output::{prompt, time};
@@ -18,22 +18,22 @@ const ROUNDS: u32 = 30;
 
 /// `demote-cluster`.
 #[derive(Debug, Args)]
-pub struct Demotion {
+pub struct DemoteClusterArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     #[command(flatten)]
-    source: Source,
+    source: WalSourceArgs,
     /// The replication slot on that server
     #[arg(long, value_name = "SLOT")]
     primary_slot_name: Option<String>,
     #[command(flatten)]
-    force: Force,
+    force: ForceArg,
 }
 
 /// Where the WAL comes from. One of these makes a standby cluster.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-struct Source {
+struct WalSourceArgs {
     /// The server of the other cluster to replicate from
     #[arg(long)]
     host: Option<String>,
@@ -47,20 +47,20 @@ struct Source {
 
 /// `promote-cluster`.
 #[derive(Debug, Args)]
-pub struct Promotion {
+pub struct PromoteClusterArgs {
     #[command(flatten)]
-    pub cluster: ClusterName,
+    pub cluster: ClusterArg,
     #[command(flatten)]
-    force: Force,
+    force: ForceArg,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum ClusterRoleChange {
     Demote,
     Promote,
 }
 
-impl Way {
+impl ClusterRoleChange {
     /// The start of the words with the endings "e", "ed" and "ion".
     fn stem(self) -> &'static str {
         match self {
@@ -103,8 +103,8 @@ impl Way {
 ///
 /// # Errors
 /// If the cluster did not become a standby cluster.
-pub async fn demote(reach: &Reach, wanted: &Demotion) -> anyhow::Result<()> {
-    let Source { host, port, restore_command } = &wanted.source;
+pub async fn demote(access: &ClusterAccess, wanted: &DemoteClusterArgs) -> anyhow::Result<()> {
+    let WalSourceArgs { host, port, restore_command } = &wanted.source;
     let source = [
         ("host", host.as_ref().map(|host| json!(host))),
         ("port", port.map(|port| json!(port))),
@@ -112,44 +112,49 @@ pub async fn demote(reach: &Reach, wanted: &Demotion) -> anyhow::Result<()> {
         ("primary_slot_name", wanted.primary_slot_name.as_ref().map(|slot| json!(slot))),
     ];
     let given = source.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    change(reach, Way::Demote, Value::Object(Map::from_iter(given)), &wanted.force).await
+    change(access, ClusterRoleChange::Demote, Value::Object(Map::from_iter(given)), &wanted.force).await
 }
 
 /// `promote-cluster`.
 ///
 /// # Errors
 /// If the cluster does not accept writes.
-pub async fn promote(reach: &Reach, wanted: &Promotion) -> anyhow::Result<()> {
-    change(reach, Way::Promote, Value::Null, &wanted.force).await
+pub async fn promote(access: &ClusterAccess, wanted: &PromoteClusterArgs) -> anyhow::Result<()> {
+    change(access, ClusterRoleChange::Promote, Value::Null, &wanted.force).await
 }
 
-async fn change(reach: &Reach, way: Way, source: Value, force: &Force) -> anyhow::Result<()> {
-    let (cluster, stem) = (reach.cluster(), way.stem());
-    let (seen, view) = (switchover::show(reach).await?, reach.view().await?);
+async fn change(
+    access: &ClusterAccess,
+    way: ClusterRoleChange,
+    source: Value,
+    force: &ForceArg,
+) -> anyhow::Result<()> {
+    let (cluster, stem) = (access.cluster(), way.stem());
+    let (seen, view) = (switchover::show(access).await?, access.view().await?);
     let Some(leader) = view.leader.as_ref().map(|leader| &leader.name) else {
         bail!(
             "Cluster has no leader, {stem}ion is not possible: matriarchctl why says what keeps each member from leading"
         );
     };
     // A change that was requested but is not complete yet can be reverted.
-    let is_set = seen.modes.standby_cluster == (way == Way::Demote);
+    let is_set = seen.modes.standby_cluster == (way == ClusterRoleChange::Demote);
     if is_set && view.leader_member().is_some_and(|leader| way.fits(leader)) {
         bail!("Cluster is already in the required state: see matriarchctl show-config");
     }
-    if way == Way::Promote && seen.modes.pause {
+    if way == ClusterRoleChange::Promote && seen.modes.pause {
         bail!("no member is promoted in a paused cluster: run matriarchctl resume first");
     }
     if !force.force && !prompt::confirm(&format!("Are you sure you want to {stem}e {cluster} cluster?"))? {
         bail!("Aborted cluster {stem}ion: nothing was done");
     }
-    patch_config::send(reach, &seen, "standby_cluster", &source, &format!("{stem}e {cluster} cluster"))
+    patch_config::send(access, &seen, "standby_cluster", &source, &format!("{stem}e {cluster} cluster"))
         .await?;
     let limit = seen.loop_wait * ROUNDS;
-    let reached = reach.until(limit, |view| way.is_done(view, leader));
-    let reached = progress::shown(reach, reached).await.with_context(|| way.advice())?;
+    let reached = access.until(limit, |view| way.is_done(view, leader));
+    let reached = progress::shown(access, reached).await.with_context(|| way.advice())?;
     if reached.is_none() {
         bail!("cluster {cluster} is not {stem}ed after {} seconds: {}", limit.as_secs(), way.advice());
     }
     say(format!("{} cluster is successfully {stem}ed", time::stamp(false)))?;
-    switchover::table(reach, &reach.look().await?)
+    switchover::table(access, &access.look().await?)
 }

@@ -6,26 +6,26 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use config::Address;
-use dcs::{Dcs, Keys, StoreError, StoreMember};
+use dcs::{ClusterKeys, Dcs, StoreError, StoreMember};
 
-use crate::cli::Force;
-use crate::cluster::settings::Settings;
-use crate::cluster::{Reach, STORE};
+use crate::cli::ForceArg;
+use crate::cluster::settings::CtlSettings;
+use crate::cluster::{ClusterAccess, STORE};
 use crate::commands::store_backup;
 use crate::output::prompt::{confirm, note, say};
-use crate::output::{Cell, Format, Sheet};
+use crate::output::{Cell, OutputFormat, OutputTable};
 
 /// Maximum number of attempts to remove a member if the answers are lost.
 const TRIES: usize = 3;
 
 /// `store`.
 #[derive(Debug, Subcommand)]
-pub enum Store {
+pub enum StoreCommand {
     /// Show the members of the embedded store
     Members {
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
-        format: Format,
+        format: OutputFormat,
     },
     /// Add a new member to the store; then start it with an empty raft.data_dir
     Add {
@@ -41,7 +41,7 @@ pub enum Store {
         #[arg(long)]
         below_quorum: bool,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Write the cluster's records to a file
     Dump {
@@ -58,7 +58,7 @@ pub enum Store {
         /// The file; - is standard input
         file: PathBuf,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Replace the secret of the members: a removed host still knows the old one
     NewSecret,
@@ -68,12 +68,14 @@ pub enum Store {
 ///
 /// # Errors
 /// If another store is used, does not answer, or refuses.
-pub async fn store(settings: &Settings, verb: &Store) -> anyhow::Result<()> {
+pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Result<()> {
     match verb {
-        Store::Dump { file, close } => return store_backup::dump(settings, file.as_deref(), *close).await,
-        Store::Load { file, force } => return store_backup::load(settings, file, force.force).await,
-        Store::NewSecret => return new_secret(settings).await,
-        Store::Members { .. } | Store::Add { .. } | Store::Remove { .. } => {}
+        StoreCommand::Dump { file, close } => {
+            return store_backup::dump(settings, file.as_deref(), *close).await;
+        }
+        StoreCommand::Load { file, force } => return store_backup::load(settings, file, force.force).await,
+        StoreCommand::NewSecret => return new_secret(settings).await,
+        StoreCommand::Members { .. } | StoreCommand::Add { .. } | StoreCommand::Remove { .. } => {}
     }
     let embedded = &settings.store;
     if !embedded.is_embedded() {
@@ -84,14 +86,14 @@ pub async fn store(settings: &Settings, verb: &Store) -> anyhow::Result<()> {
         );
     }
     // The store's members do not belong to a cluster, so any cluster name works.
-    let keys = Keys::new(&settings.namespace, settings.scope.as_deref().unwrap_or_default());
+    let keys = ClusterKeys::new(&settings.namespace, settings.scope.as_deref().unwrap_or_default());
     let dcs = Dcs::connect(embedded, keys, STORE).await?;
     let unread = || format!("the embedded store cannot be read at {}", embedded.place());
     let members = dcs.store_members().await.with_context(unread)?;
     match verb {
-        Store::Members { format } => say(sheet(&members).write(*format, "\t")),
-        Store::Add { address } => add(&dcs, &members, address).await,
-        Store::Remove { member, below_quorum, force } => {
+        StoreCommand::Members { format } => say(sheet(&members).write(*format, "\t")),
+        StoreCommand::Add { address } => add(&dcs, &members, address).await,
+        StoreCommand::Remove { member, below_quorum, force } => {
             let named = |known: &&StoreMember| &known.address == member || identity(known) == *member;
             // After the loss of a disk, two members have one address. The silent voter is the old one.
             let order = |known: &&StoreMember| (!known.votes, known.reachable);
@@ -119,24 +121,24 @@ pub async fn store(settings: &Settings, verb: &Store) -> anyhow::Result<()> {
                 found.address
             ))
         }
-        Store::NewSecret | Store::Dump { .. } | Store::Load { .. } => Ok(()),
+        StoreCommand::NewSecret | StoreCommand::Dump { .. } | StoreCommand::Load { .. } => Ok(()),
     }
 }
 
 /// `store new-secret`. The members use the new secret as soon as they see it.
-async fn new_secret(settings: &Settings) -> anyhow::Result<()> {
-    let reach = Reach::open(settings, None).await?;
-    if reach.view().await?.secret.is_none() {
+async fn new_secret(settings: &CtlSettings) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, None).await?;
+    if access.view().await?.secret.is_none() {
         bail!(
             "cluster {} has no secret yet: its members write one when they start, and nothing was changed",
-            reach.cluster()
+            access.cluster()
         );
     }
     let secret = api::identity::new_secret().context("the system gives no random numbers")?;
-    reach.store().replace_secret(&secret).await?;
+    access.store().replace_secret(&secret).await?;
     say(format!(
         "The members of {} have a new secret. The old one, in the file <data_dir>.secret of a removed host, opens nothing any more",
-        reach.cluster()
+        access.cluster()
     ))
 }
 
@@ -212,7 +214,7 @@ fn identity(member: &StoreMember) -> String {
     format!("{:x}", member.id)
 }
 
-fn sheet(members: &[StoreMember]) -> Sheet {
+fn sheet(members: &[StoreMember]) -> OutputTable {
     let row = |member: &StoreMember| {
         let role = match (member.leads, member.votes) {
             (true, _) => "leader",
@@ -228,7 +230,7 @@ fn sheet(members: &[StoreMember]) -> Sheet {
             .map(Cell::text)
             .to_vec()
     };
-    Sheet {
+    OutputTable {
         title: "Embedded store".to_owned(),
         columns: ["Member", "Name", "Identity", "Role", "State"].map(str::to_owned).to_vec(),
         rows: members.iter().map(row).collect(),

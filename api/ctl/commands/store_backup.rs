@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use dcs::{Dcs, Dump, DumpError, Keys, Moment};
+use dcs::{ClusterKeys, Dcs, Dump, DumpError, Moment};
 use http::Method;
 
 use crate::cluster::input_file;
-use crate::cluster::rest::Rest;
-use crate::cluster::settings::Settings;
-use crate::cluster::{Reach, STORE};
+use crate::cluster::rest::MemberClient;
+use crate::cluster::settings::CtlSettings;
+use crate::cluster::{ClusterAccess, STORE};
 use crate::output::prompt::{confirm, note, say};
 use crate::output::report;
 
@@ -31,15 +31,15 @@ const TTL: u64 = 30;
 /// # Errors
 /// If the store cannot be read or the file cannot be written. With `close`, if the cluster is not
 /// paused.
-pub async fn dump(settings: &Settings, file: Option<&Path>, close: bool) -> anyhow::Result<()> {
-    let reach = Reach::open(settings, None).await?;
+pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> anyhow::Result<()> {
+    let access = ClusterAccess::open(settings, None).await?;
     let dumped = match close {
-        true => reach.store().dump_and_close(reach.section()).await,
-        false => reach.store().dump(reach.section()).await.map_err(DumpError::Store),
+        true => access.store().dump_and_close(access.section()).await,
+        false => access.store().dump(access.section()).await.map_err(DumpError::Store),
     };
     let dump = dumped.map_err(|error| match error {
         DumpError::Store(error) => {
-            let unread = format!("cluster {} cannot be read at {}", reach.cluster(), reach.place());
+            let unread = format!("cluster {} cannot be read at {}", access.cluster(), access.place());
             anyhow::Error::new(error).context(unread)
         }
         refusal => anyhow::Error::new(refusal),
@@ -47,8 +47,8 @@ pub async fn dump(settings: &Settings, file: Option<&Path>, close: bool) -> anyh
     if dump.records.is_empty() {
         bail!(
             "the store at {} has no records of cluster {}: there is nothing to write",
-            reach.place(),
-            reach.cluster()
+            access.place(),
+            access.cluster()
         );
     }
     let Some(file) = file.filter(|file| *file != Path::new("-")) else {
@@ -63,14 +63,14 @@ pub async fn dump(settings: &Settings, file: Option<&Path>, close: bool) -> anyh
     note(format!(
         "{} records of cluster {}, timeline {}, are in {}",
         dump.records.len(),
-        reach.cluster(),
+        access.cluster(),
         dump.timeline,
         file.display()
     ));
     if close {
         note(format!(
             "the store at {} is closed for this cluster: no node can lead there. Load the file into the new store now",
-            reach.place()
+            access.place()
         ));
     }
     Ok(())
@@ -80,14 +80,14 @@ pub async fn dump(settings: &Settings, file: Option<&Path>, close: bool) -> anyh
 ///
 /// # Errors
 /// If the file does not match the cluster, there is a leader, or the store does not answer.
-pub async fn load(settings: &Settings, file: &Path, force: bool) -> anyhow::Result<()> {
+pub async fn load(settings: &CtlSettings, file: &Path, force: bool) -> anyhow::Result<()> {
     let dump =
         Dump::read(&input_file::read(file)?).with_context(|| format!("{} was not loaded", file.display()))?;
     let store = &settings.store;
     let Some(scope) = &settings.scope else {
         bail!("which cluster? give a configuration file with scope: NAME (-c FILE)")
     };
-    let dcs = Dcs::connect(store, Keys::new(&settings.namespace, scope), STORE).await?;
+    let dcs = Dcs::connect(store, ClusterKeys::new(&settings.namespace, scope), STORE).await?;
     let question = format!(
         "Are you sure you want to replace the records of cluster {scope} at {} by those of {}, taken {}?",
         store.place(),
@@ -118,9 +118,9 @@ pub async fn load(settings: &Settings, file: &Path, force: bool) -> anyhow::Resu
 /// Waits until the leases of stopped daemons have expired. They still exist if the daemons were
 /// stopped together with the store. Fails if a daemon answers, or if a lease does not expire in
 /// time.
-async fn wait_for_leases(settings: &Settings, dcs: &Dcs, leader: String) -> anyhow::Result<()> {
+async fn wait_for_leases(settings: &CtlSettings, dcs: &Dcs, leader: String) -> anyhow::Result<()> {
     let view = dcs.load().await?;
-    let rest = Rest::new(&settings.client)?;
+    let rest = MemberClient::new(&settings.client)?;
     for member in view.members.values() {
         let Some(url) = &member.api_url else { continue };
         if rest.ask(url, Method::GET, "liveness", None, ALIVE).await.is_ok() {

@@ -7,21 +7,21 @@ use anyhow::bail;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cli::{Force, Switchover};
-use crate::cluster::members::Entry;
-use crate::cluster::rest::Answer;
-use crate::cluster::{Reach, Seen, progress, select};
+use crate::cli::{ForceArg, SwitchoverArgs};
+use crate::cluster::members::ListedMember;
+use crate::cluster::rest::MemberResponse;
+use crate::cluster::{ClusterAccess, ClusterSnapshot, progress, select};
 use crate::commands::list_rows;
 use crate::output::prompt::{note, say};
-use crate::output::{Format, prompt, report, time};
+use crate::output::{OutputFormat, prompt, report, time};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum HandoverKind {
     Switchover,
     Failover,
 }
 
-impl Kind {
+impl HandoverKind {
     fn text(self) -> &'static str {
         match self {
             Self::Switchover => "switchover",
@@ -38,17 +38,17 @@ impl Kind {
 }
 
 /// The requested switchover or failover.
-struct Wish {
-    kind: Kind,
+struct HandoverPlan {
+    kind: HandoverKind,
     leader: Option<String>,
     candidate: Option<String>,
     at: Option<String>,
 }
 
-impl Wish {
+impl HandoverPlan {
     fn body(&self) -> Value {
         let mut body = json!({ "candidate": self.candidate });
-        if let (Some(fields), Kind::Switchover) = (body.as_object_mut(), self.kind) {
+        if let (Some(fields), HandoverKind::Switchover) = (body.as_object_mut(), self.kind) {
             fields.insert("leader".to_owned(), json!(self.leader));
             if let Some(at) = &self.at {
                 fields.insert("scheduled_at".to_owned(), json!(at));
@@ -62,9 +62,9 @@ impl Wish {
 ///
 /// # Errors
 /// If it was refused or failed, or if the result is unknown.
-pub async fn switchover(reach: &Reach, wanted: &Switchover) -> anyhow::Result<()> {
-    let seen = show(reach).await?;
-    let Some(leader) = seen.roster.leader() else {
+pub async fn switchover(access: &ClusterAccess, wanted: &SwitchoverArgs) -> anyhow::Result<()> {
+    let seen = show(access).await?;
+    let Some(leader) = seen.member_list.leader() else {
         bail!("This cluster has no leader: use matriarchctl failover --candidate MEMBER");
     };
     let force = wanted.force.force;
@@ -81,9 +81,9 @@ pub async fn switchover(reach: &Reach, wanted: &Switchover) -> anyhow::Result<()
         }
     };
     if given != leader.name {
-        bail!("Member {given} is not the leader of cluster {}; {} is", reach.cluster(), leader.name);
+        bail!("Member {given} is not the leader of cluster {}; {} is", access.cluster(), leader.name);
     }
-    let candidate = candidate(reach, &seen, Kind::Switchover, wanted.candidate.clone(), force)?;
+    let candidate = candidate(access, &seen, HandoverKind::Switchover, wanted.candidate.clone(), force)?;
     let scheduled = match &wanted.scheduled {
         None if !force => {
             let question = format!("When should the switchover take place (e.g. {} ) ", time::in_an_hour());
@@ -95,34 +95,38 @@ pub async fn switchover(reach: &Reach, wanted: &Switchover) -> anyhow::Result<()
     if at.is_some() && seen.modes.pause {
         bail!("Can't schedule switchover in the paused state: run matriarchctl resume first");
     }
-    let wish = Wish { kind: Kind::Switchover, leader: Some(given), candidate, at };
-    fulfil(reach, &seen, &wish, force).await
+    let wish = HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, at };
+    fulfil(access, &seen, &wish, force).await
 }
 
 /// Makes `candidate` the leader now, without questions. Returns the answer of the leader.
 ///
 /// # Errors
 /// If it was refused or failed, or if the leader does not answer.
-pub async fn at_once(reach: &Reach, leader: &str, candidate: &str) -> anyhow::Result<String> {
-    let seen = reach.look().await?;
-    let url = select::api_url(select::one(&seen.roster, reach.cluster(), None, Some(leader))?)?;
+pub async fn at_once(access: &ClusterAccess, leader: &str, candidate: &str) -> anyhow::Result<String> {
+    let seen = access.look().await?;
+    let url = select::api_url(select::one(&seen.member_list, access.cluster(), None, Some(leader))?)?;
     let (leader, candidate) = (Some(leader.to_owned()), Some(candidate.to_owned()));
-    let wish = Wish { kind: Kind::Switchover, leader, candidate, at: None };
-    conclude(wish.kind, &request(reach, &seen, &wish, url).await?)
+    let wish = HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, at: None };
+    conclude(wish.kind, &request(access, &seen, &wish, url).await?)
 }
 
 /// `failover`.
 ///
 /// # Errors
 /// If it was refused or failed, or if the result is unknown.
-pub async fn failover(reach: &Reach, wanted: Option<String>, force: &Force) -> anyhow::Result<()> {
+pub async fn failover(
+    access: &ClusterAccess,
+    wanted: Option<String>,
+    force: &ForceArg,
+) -> anyhow::Result<()> {
     let force = force.force;
-    let seen = show(reach).await?;
-    let candidate = candidate(reach, &seen, Kind::Failover, wanted, force)?;
+    let seen = show(access).await?;
+    let candidate = candidate(access, &seen, HandoverKind::Failover, wanted, force)?;
     let Some(candidate) = candidate else {
         bail!("Failover could be performed only to a specific candidate: name it with --candidate");
     };
-    if let Some(loss) = seen.roster.member(&candidate).and_then(|entry| loss(&seen, entry)) {
+    if let Some(loss) = seen.member_list.member(&candidate).and_then(|entry| loss(&seen, entry)) {
         note(loss);
     }
     if !force && seen.modes.synchronous && !seen.is_synchronous(&candidate) {
@@ -131,13 +135,14 @@ pub async fn failover(reach: &Reach, wanted: Option<String>, force: &Force) -> a
             bail!("Aborting failover: nothing was done");
         }
     }
-    let wish = Wish { kind: Kind::Failover, leader: None, candidate: Some(candidate), at: None };
-    fulfil(reach, &seen, &wish, force).await
+    let wish =
+        HandoverPlan { kind: HandoverKind::Failover, leader: None, candidate: Some(candidate), at: None };
+    fulfil(access, &seen, &wish, force).await
 }
 
 /// Describes how much data a failover to this member could lose, according to the published
 /// positions. `None` if no loss is expected.
-fn loss(seen: &Seen, candidate: &Entry) -> Option<String> {
+fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
     let name = &candidate.name;
     let known = candidate.position.as_ref().and_then(|place| place.0.as_ref());
     let asynchronous = seen.modes.synchronous && !seen.is_synchronous(name);
@@ -158,12 +163,12 @@ fn loss(seen: &Seen, candidate: &Entry) -> Option<String> {
 ///
 /// # Errors
 /// If the cluster cannot be read.
-pub async fn show(reach: &Reach) -> anyhow::Result<Seen> {
-    let seen = reach.look().await?;
+pub async fn show(access: &ClusterAccess) -> anyhow::Result<ClusterSnapshot> {
+    let seen = access.look().await?;
     if !report::is_on() {
         say("Current cluster topology")?;
     }
-    table(reach, &seen)?;
+    table(access, &seen)?;
     Ok(seen)
 }
 
@@ -171,19 +176,19 @@ pub async fn show(reach: &Reach) -> anyhow::Result<Seen> {
 ///
 /// # Errors
 /// If standard output is closed.
-pub fn table(reach: &Reach, seen: &Seen) -> anyhow::Result<()> {
-    list_rows::show(&seen.roster, reach.cluster(), Format::Pretty)
+pub fn table(access: &ClusterAccess, seen: &ClusterSnapshot) -> anyhow::Result<()> {
+    list_rows::show(&seen.member_list, access.cluster(), OutputFormat::Pretty)
 }
 
 fn candidate(
-    reach: &Reach,
-    seen: &Seen,
-    kind: Kind,
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    kind: HandoverKind,
     given: Option<String>,
     force: bool,
 ) -> anyhow::Result<Option<String>> {
     let names: Vec<&str> = seen
-        .roster
+        .member_list
         .members
         .iter()
         .filter(|member| !member.leads() && !is_barred(member))
@@ -200,8 +205,8 @@ fn candidate(
         None if !force => {
             let shown: Vec<String> = names.iter().map(|name| format!("'{name}'")).collect();
             let advice = match kind {
-                Kind::Switchover => prompt::FORCE,
-                Kind::Failover => {
+                HandoverKind::Switchover => prompt::FORCE,
+                HandoverKind::Failover => {
                     "say who shall lead, and go on without questions: --candidate MEMBER --force"
                 }
             };
@@ -213,17 +218,17 @@ fn candidate(
     if names.contains(&name.as_str()) {
         return Ok(Some(name));
     }
-    match seen.roster.member(&name) {
+    match seen.member_list.member(&name) {
         Some(member) if member.leads() => {
-            bail!("Member {name} is already the leader of cluster {}", reach.cluster())
+            bail!("Member {name} is already the leader of cluster {}", access.cluster())
         }
         Some(_) => bail!("Member {name} is tagged as nofailover: choose one of {}", names.join(", ")),
-        None => bail!("{}", select::unknown(&seen.roster, reach.cluster(), &name)),
+        None => bail!("{}", select::unknown(&seen.member_list, access.cluster(), &name)),
     }
 }
 
 /// True if the member's tags do not allow it to become leader, as in Patroni.
-fn is_barred(member: &Entry) -> bool {
+fn is_barred(member: &ListedMember) -> bool {
     let tag = |name: &str| member.tags.get(name);
     let is_on = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
     match tag("nofailover") {
@@ -232,12 +237,17 @@ fn is_barred(member: &Entry) -> bool {
     }
 }
 
-async fn fulfil(reach: &Reach, seen: &Seen, wish: &Wish, force: bool) -> anyhow::Result<()> {
-    let leader = seen.roster.leader();
+async fn fulfil(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    wish: &HandoverPlan,
+    force: bool,
+) -> anyhow::Result<()> {
+    let leader = seen.member_list.leader();
     if !force {
         let demoting =
             leader.map(|leader| format!(", demoting current leader {}", leader.name)).unwrap_or_default();
-        let (kind, cluster) = (wish.kind.text(), reach.cluster());
+        let (kind, cluster) = (wish.kind.text(), access.cluster());
         let question = match &wish.at {
             Some(at) => {
                 format!("Are you sure you want to schedule {kind} of cluster {cluster} at {at}{demoting}?")
@@ -248,9 +258,9 @@ async fn fulfil(reach: &Reach, seen: &Seen, wish: &Wish, force: bool) -> anyhow:
             bail!("Aborting {kind}: nothing was done");
         }
     }
-    let target = leader.or_else(|| seen.roster.member(wish.candidate.as_deref()?));
+    let target = leader.or_else(|| seen.member_list.member(wish.candidate.as_deref()?));
     let answered = match target.map(select::api_url) {
-        Some(Ok(url)) => request(reach, seen, wish, url).await,
+        Some(Ok(url)) => request(access, seen, wish, url).await,
         Some(Err(error)) => Err(error),
         None => bail!("No member can be asked to {}", wish.kind.text()),
     };
@@ -260,31 +270,36 @@ async fn fulfil(reach: &Reach, seen: &Seen, wish: &Wish, force: bool) -> anyhow:
             note(format!("{error:#}"));
             let (stamp, kind) = (time::stamp(true), wish.kind.text());
             say(format!("{stamp} Could not {kind} using Patroni api, falling back to DCS"))?;
-            through_store(reach, seen, wish).await?;
+            through_store(access, seen, wish).await?;
         }
     }
-    table(reach, &reach.look().await?)
+    table(access, &access.look().await?)
 }
 
-async fn request(reach: &Reach, seen: &Seen, wish: &Wish, url: &str) -> anyhow::Result<Answer> {
+async fn request(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    wish: &HandoverPlan,
+    url: &str,
+) -> anyhow::Result<MemberResponse> {
     let body = wish.body();
     let patience = patience(seen) + Duration::from_secs(10);
-    let ask = |endpoint: &'static str| reach.rest().ask(url, Method::POST, endpoint, Some(&body), patience);
-    let answer = progress::shown(reach, ask(wish.kind.text())).await?;
+    let ask = |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), patience);
+    let answer = progress::shown(access, ask(wish.kind.text())).await?;
     let old = answer.code == 501 && answer.body.contains("Server does not support this operation");
-    if old && wish.kind == Kind::Switchover {
-        return Ok(progress::shown(reach, ask("failover")).await?);
+    if old && wish.kind == HandoverKind::Switchover {
+        return Ok(progress::shown(access, ask("failover")).await?);
     }
     Ok(answer)
 }
 
 /// The maximum time until the members decide.
-fn patience(seen: &Seen) -> Duration {
+fn patience(seen: &ClusterSnapshot) -> Duration {
     2 * seen.loop_wait.max(Duration::from_secs(10))
 }
 
 /// Returns the text of the answer if the request was accepted.
-fn conclude(kind: Kind, answer: &Answer) -> anyhow::Result<String> {
+fn conclude(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<String> {
     let (code, text) = (answer.code, answer.body.trim());
     if matches!(code, 200 | 202) {
         return Ok(text.to_owned());
@@ -302,19 +317,23 @@ fn conclude(kind: Kind, answer: &Answer) -> anyhow::Result<String> {
 }
 
 /// Writes the request into the store and waits until the members have processed it.
-async fn through_store(reach: &Reach, seen: &Seen, wish: &Wish) -> anyhow::Result<()> {
+async fn through_store(
+    access: &ClusterAccess,
+    seen: &ClusterSnapshot,
+    wish: &HandoverPlan,
+) -> anyhow::Result<()> {
     let leader = wish.leader.as_deref();
-    reach.wish(leader, wish.candidate.as_deref(), wish.at.as_deref()).await?;
+    access.wish(leader, wish.candidate.as_deref(), wish.at.as_deref()).await?;
     let title = wish.kind.titled();
     if wish.at.is_some() {
         return say(format!("{} {title} scheduled", time::stamp(true)));
     }
-    let before = seen.roster.leader().map(|leader| leader.name.clone());
-    let decided = reach.until(patience(seen), |view| {
+    let before = seen.member_list.leader().map(|leader| leader.name.clone());
+    let decided = access.until(patience(seen), |view| {
         let now = view.leader.as_ref().map(|leader| leader.name.as_str());
         view.failover.is_none() && now.is_some()
     });
-    let gone = progress::shown(reach, decided).await?;
+    let gone = progress::shown(access, decided).await?;
     let Some(view) = gone else {
         bail!(
             "{title} was requested through the store but is not decided yet: look at matriarchctl list and the members' logs"
@@ -322,7 +341,7 @@ async fn through_store(reach: &Reach, seen: &Seen, wish: &Wish) -> anyhow::Resul
     };
     match view.leader.as_ref().map(|leader| leader.name.to_string()) {
         Some(now) if Some(&now) != before.as_ref() => {
-            let done = if wish.kind == Kind::Switchover { "switched" } else { "failed" };
+            let done = if wish.kind == HandoverKind::Switchover { "switched" } else { "failed" };
             say(format!("{} Successfully {done} over to \"{now}\"", time::stamp(true)))
         }
         _ => bail!(

@@ -4,50 +4,50 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use api::recording::{self, Entry};
+use api::recording::{self, DecisionSummary};
 use serde_json::Value;
 
-use crate::cli::{Role, Why};
-use crate::cluster::Reach;
+use crate::cli::{RoleArg, WhyArgs};
+use crate::cluster::ClusterAccess;
 use crate::cluster::select;
 use crate::commands::{list, store};
 use crate::output::prompt::{note, say};
-use crate::output::{Cell, Format, Sheet};
+use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{retrying, time};
 
 /// Maximum number of decisions if only `--since` is given.
 const MANY: usize = recording::REMEMBERED;
 
-impl Why {
+impl WhyArgs {
     fn last(&self) -> usize {
         self.last.and_then(|last| usize::try_from(last).ok()).unwrap_or(MANY)
     }
 }
 
 /// A decision with the name of its member.
-type Told = (String, Entry);
+type MemberDecision = (String, DecisionSummary);
 
 /// `why --last` and `why --since`: prints the decisions of the members, sorted by time.
 ///
 /// # Errors
 /// If the cluster cannot be read, or no member answers.
-pub async fn history(reach: &Reach, wanted: &Why) -> anyhow::Result<()> {
+pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result<()> {
     let since = wanted.since.as_deref().map(time::since).transpose()?;
     let mut question = format!("why?last={}", wanted.last());
     if let Some(since) = since {
         question.push_str(&format!("&since={}", since.strftime("%Y-%m-%dT%H:%M:%S%.fZ")));
     }
-    let seen = reach.look().await?;
+    let seen = access.look().await?;
     let names: Vec<String> = wanted.member.iter().cloned().collect();
-    let mut told: Vec<Told> = Vec::new();
+    let mut told: Vec<MemberDecision> = Vec::new();
     let (mut asked, mut silent) = (0, 0);
-    for member in select::named(&seen.roster, reach.cluster(), &names, Role::Any)? {
+    for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
         asked += 1;
-        let entries = list::ask(reach, member, &question).await.and_then(|mut body| {
+        let entries = list::ask(access, member, &question).await.and_then(|mut body| {
             let history = body.get_mut("history").map(Value::take);
             let history =
                 history.context("it does not keep its decisions: it runs Patroni, or an older version")?;
-            serde_json::from_value::<Vec<Entry>>(history).context("its answer has another format")
+            serde_json::from_value::<Vec<DecisionSummary>>(history).context("its answer has another format")
         });
         match entries {
             Ok(entries) => told.extend(entries.into_iter().map(|entry| (member.name.clone(), entry))),
@@ -62,7 +62,7 @@ pub async fn history(reach: &Reach, wanted: &Why) -> anyhow::Result<()> {
             "no member could say why; the files of a node that is dead: matriarchctl why --file DIRECTORY, on its machine, with its matriarch.recorder.dir"
         );
     }
-    let title = format!(" Cluster: {} ({}) ", reach.cluster(), seen.roster.identity);
+    let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
     show_history(told, wanted, title)
 }
 
@@ -70,7 +70,7 @@ pub async fn history(reach: &Reach, wanted: &Why) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the files cannot be read.
-pub fn of_file(file: &Path, wanted: &Why) -> anyhow::Result<()> {
+pub fn of_file(file: &Path, wanted: &WhyArgs) -> anyhow::Result<()> {
     let since = wanted.since.as_deref().map(time::since).transpose()?;
     let files = recording::read(file)?;
     let torn: usize = files.iter().map(|file| file.torn).sum();
@@ -78,7 +78,7 @@ pub fn of_file(file: &Path, wanted: &Why) -> anyhow::Result<()> {
         note(format!("{torn} decisions were not written to their end and are left out"));
     }
     let mut title = String::new();
-    let mut told: Vec<Told> = Vec::new();
+    let mut told: Vec<MemberDecision> = Vec::new();
     for file in files {
         let name = file.header.name;
         title = format!(" Cluster: {} ", file.header.scope);
@@ -88,7 +88,7 @@ pub fn of_file(file: &Path, wanted: &Why) -> anyhow::Result<()> {
     show_history(told, wanted, title)
 }
 
-fn show_history(mut told: Vec<Told>, wanted: &Why, title: String) -> anyhow::Result<()> {
+fn show_history(mut told: Vec<MemberDecision>, wanted: &WhyArgs, title: String) -> anyhow::Result<()> {
     told.sort_by(|(_, a), (_, b)| a.at.cmp(&b.at));
     // Each member returned the requested number, so there may be too many in total.
     let over = wanted.last.map_or(0, |_| told.len().saturating_sub(wanted.last()));
@@ -97,7 +97,7 @@ fn show_history(mut told: Vec<Told>, wanted: &Why, title: String) -> anyhow::Res
     if lost > 0 {
         note(format!("{lost} decisions in this time were not recorded: the disk did not take them in"));
     }
-    let pretty = wanted.format == Format::Pretty;
+    let pretty = wanted.format == OutputFormat::Pretty;
     let rows = told.into_iter().map(|(name, entry)| {
         let at = if pretty { time::local(&entry.at) } else { entry.at };
         vec![
@@ -109,7 +109,7 @@ fn show_history(mut told: Vec<Told>, wanted: &Why, title: String) -> anyhow::Res
         ]
     });
     let columns = ["Time", "Member", "Because", "Steps", "Quiet cycles before"].map(str::to_owned).to_vec();
-    let sheet = Sheet { title, columns, rows: rows.collect(), sparse: true };
+    let sheet = OutputTable { title, columns, rows: rows.collect(), sparse: true };
     say(sheet.write(wanted.format, "\t"))
 }
 
@@ -117,13 +117,13 @@ fn show_history(mut told: Vec<Told>, wanted: &Why, title: String) -> anyhow::Res
 ///
 /// # Errors
 /// If the cluster cannot be read, or no member answers.
-pub async fn why(reach: &Reach, only: Option<&str>, format: Format) -> anyhow::Result<()> {
-    let seen = reach.look().await?;
+pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputFormat) -> anyhow::Result<()> {
+    let seen = access.look().await?;
     let names: Vec<String> = only.map(str::to_owned).into_iter().collect();
     let mut rows = Vec::new();
     let mut silent = 0;
-    for member in select::named(&seen.roster, reach.cluster(), &names, Role::Any)? {
-        let told = list::ask(reach, member, "why").await;
+    for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
+        let told = list::ask(access, member, "why").await;
         let because = told.as_ref().ok().and_then(|body| body.get("because")).and_then(Value::as_str);
         match (&told, because) {
             (Ok(body), Some(because)) => rows.push((member, because.to_owned(), Some(body.clone()))),
@@ -138,7 +138,7 @@ pub async fn why(reach: &Reach, only: Option<&str>, format: Format) -> anyhow::R
             }
         }
     }
-    let leader = seen.roster.leader().map(|leader| leader.name.as_str());
+    let leader = seen.member_list.leader().map(|leader| leader.name.as_str());
     let judge = rows.iter().find(|(member, ..)| Some(member.name.as_str()) == leader).or(rows.first());
     let obstacles =
         judge.and_then(|(_, _, body)| body.as_ref()?.get("obstacles")).cloned().unwrap_or_default();
@@ -149,18 +149,18 @@ pub async fn why(reach: &Reach, only: Option<&str>, format: Format) -> anyhow::R
         .collect();
     let retrying: Vec<Cell> = rows.iter().map(|(.., body)| retries(body.as_ref())).collect();
     // Leave out the column in tables for people if it is empty.
-    if format != Format::Pretty || retrying.iter().any(|cell| *cell != Cell::Empty) {
+    if format != OutputFormat::Pretty || retrying.iter().any(|cell| *cell != Cell::Empty) {
         columns.push("Retrying");
         cells.iter_mut().zip(retrying).for_each(|(row, cell)| row.push(cell));
     }
-    let sheet = Sheet {
-        title: format!(" Cluster: {} ({}) ", reach.cluster(), seen.roster.identity),
+    let sheet = OutputTable {
+        title: format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity),
         columns: columns.into_iter().map(str::to_owned).collect(),
         rows: cells,
         sparse: true,
     };
     say(sheet.write(format, "\t"))?;
-    store::tell_missed(&reach.store_members().await);
+    store::tell_missed(&access.store_members().await);
     if silent == rows.len() {
         bail!("no member could say why");
     }
@@ -172,7 +172,7 @@ const SILENT: &str = "unknown, because it does not answer: start matriarch on it
 
 /// Returns the cells of a member. `body` is its answer, if there is one.
 fn reasons(
-    member: &crate::cluster::members::Entry,
+    member: &crate::cluster::members::ListedMember,
     because: &str,
     body: Option<&Value>,
     obstacles: &Value,

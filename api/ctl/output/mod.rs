@@ -18,7 +18,7 @@ use crate::output::table::Align;
 
 /// How rows are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// A table for people.
     Pretty,
     /// Tab-separated values, with a line of column names.
@@ -76,7 +76,7 @@ impl Cell {
 
 /// Rows with named columns.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Sheet {
+pub struct OutputTable {
     /// The title in the top line of a table.
     pub title: String,
     /// The column names. Only tables may contain a name twice.
@@ -87,16 +87,16 @@ pub struct Sheet {
     pub sparse: bool,
 }
 
-impl Sheet {
+impl OutputTable {
     /// Returns the rows as text, without a line break at the end. `delimiter` separates the cells
     /// of TSV.
     #[must_use]
-    pub fn write(&self, format: Format, delimiter: &str) -> String {
+    pub fn write(&self, format: OutputFormat, delimiter: &str) -> String {
         match format {
-            Format::Pretty => self.table(true),
-            Format::Tsv => self.separated(delimiter),
-            Format::Json => self.json(),
-            Format::Yaml => {
+            OutputFormat::Pretty => self.table(true),
+            OutputFormat::Tsv => self.separated(delimiter),
+            OutputFormat::Json => self.json(),
+            OutputFormat::Yaml => {
                 let rows = self.rows.iter().map(|row| self.entries(row).collect::<serde_json::Map<_, _>>());
                 yaml::block(&Value::Array(rows.map(Value::Object).collect()))
             }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
 
-use crate::cli::Arguments;
+use crate::cli::CtlArgs;
 use crate::output::report;
 
 const HEAD: &str = "\
@@ -45,7 +45,7 @@ Questions are still asked, on standard error. Add `--force` where a command has 
 ";
 
 fn page() -> String {
-    let command = report::with_option(Arguments::command());
+    let command = report::with_option(CtlArgs::command());
     let mut page = format!("{HEAD}\n## Options before the command\n\n");
     options(&command, &mut page);
     for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
@@ -129,11 +129,11 @@ fn a_command_that_runs_without_its_subcommands_has_a_section() {
 
 #[test]
 fn the_command_line_is_consistent() {
-    report::with_option(Arguments::command()).debug_assert();
+    report::with_option(CtlArgs::command()).debug_assert();
 }
 
 #[test]
 fn the_manual_and_the_completions_are_up_to_date() {
-    let old = crate::manual::outdated(&report::with_option(Arguments::command())).unwrap();
+    let old = crate::manual::outdated(&report::with_option(CtlArgs::command())).unwrap();
     assert_eq!(old, Vec::<String>::new(), "run MATRIARCH_BLESS=1 cargo test -p api --bin matriarchctl");
 }

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use crate::output::prompt::say;
 
 /// The result so far. `None` if the command prints text.
-static REPORT: Mutex<Option<Report>> = Mutex::new(None);
+static REPORT: Mutex<Option<JsonReport>> = Mutex::new(None);
 
 #[derive(Debug, Default)]
-struct Report {
+struct JsonReport {
     result: Value,
     messages: Vec<String>,
 }
@@ -42,7 +42,7 @@ pub fn is_wanted(matches: &ArgMatches) -> bool {
 
 /// Collects the output from now on.
 pub fn begin() {
-    *report() = Some(Report::default());
+    *report() = Some(JsonReport::default());
 }
 
 /// Returns true if the output is collected.
@@ -75,12 +75,12 @@ pub fn tell(result: impl FnOnce() -> Value, text: impl AsRef<str>) -> anyhow::Re
 /// # Errors
 /// If standard output is closed.
 pub fn end(done: &anyhow::Result<()>) -> anyhow::Result<()> {
-    let Some(Report { result, messages }) = report().take() else { return Ok(()) };
+    let Some(JsonReport { result, messages }) = report().take() else { return Ok(()) };
     let error = done.as_ref().err().map(|error| format!("{error:#}"));
     let object = json!({"ok": error.is_none(), "result": result, "messages": messages, "error": error});
     say(object.to_string())
 }
 
-fn report() -> MutexGuard<'static, Option<Report>> {
+fn report() -> MutexGuard<'static, Option<JsonReport>> {
     REPORT.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::output::yaml_scalar::{Style, escaped, style};
+use crate::output::yaml_scalar::{ScalarStyle, escaped, style};
 
 /// After this column, a line is broken at the next single space.
 const WIDTH: usize = 200;
@@ -11,7 +11,7 @@ const WIDTH: usize = 200;
 /// Writes `value` in block style, ending with a line break.
 #[must_use]
 pub fn block(value: &Value) -> String {
-    let mut out = Writer::default();
+    let mut out = YamlWriter::default();
     match value {
         Value::Object(map) if !map.is_empty() => out.mapping(map, 0),
         Value::Array(list) if !list.is_empty() => out.sequence(list, 0),
@@ -29,18 +29,18 @@ pub fn block(value: &Value) -> String {
 /// Writes `value` in flow style on one line.
 #[must_use]
 pub fn flow(value: &Value) -> String {
-    let mut out = Writer::default();
+    let mut out = YamlWriter::default();
     out.inline(value, 0, true);
     out.text
 }
 
 #[derive(Default)]
-struct Writer {
+struct YamlWriter {
     text: String,
     column: usize,
 }
 
-impl Writer {
+impl YamlWriter {
     fn put(&mut self, text: &str) {
         self.text.push_str(text);
         self.column += text.chars().count();
@@ -86,8 +86,10 @@ impl Writer {
 
     fn key(&mut self, key: &str) {
         let quoted = match style(key, false) {
-            Style::Plain if !key.is_empty() => key.to_owned(),
-            Style::Plain | Style::Single if !key.contains('\n') => format!("'{}'", key.replace('\'', "''")),
+            ScalarStyle::Plain if !key.is_empty() => key.to_owned(),
+            ScalarStyle::Plain | ScalarStyle::Single if !key.contains('\n') => {
+                format!("'{}'", key.replace('\'', "''"))
+            }
             _ => format!("\"{}\"", escaped(key)),
         };
         self.put(&quoted);
@@ -136,13 +138,13 @@ impl Writer {
 
     fn scalar(&mut self, text: &str, indent: usize, flow: bool) {
         match style(text, flow) {
-            Style::Plain => self.folded(text, indent),
-            Style::Single => {
+            ScalarStyle::Plain => self.folded(text, indent),
+            ScalarStyle::Single => {
                 self.put("'");
                 self.folded(&text.replace('\'', "''"), indent);
                 self.put("'");
             }
-            Style::Double => {
+            ScalarStyle::Double => {
                 self.put("\"");
                 self.put(&escaped(text));
                 self.put("\"");

@@ -2,7 +2,7 @@
 
 /// The style of a text.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Style {
+pub enum ScalarStyle {
     /// Without quotes.
     Plain,
     /// In single quotes.
@@ -13,7 +13,7 @@ pub enum Style {
 
 /// Returns the simplest style that does not change the meaning of `text`.
 #[must_use]
-pub fn style(text: &str, flow: bool) -> Style {
+pub fn style(text: &str, flow: bool) -> ScalarStyle {
     let characters: Vec<char> = text.chars().collect();
     let printable = |c: &char| {
         matches!(c, '\n' | ' '..='~' | '\u{85}' | '\u{A0}'..='\u{D7FF}' | '\u{E000}'..='\u{FFFD}')
@@ -26,7 +26,7 @@ pub fn style(text: &str, flow: bool) -> Style {
     };
     let is_break: fn(char) -> bool = |c| matches!(c, '\n' | '\u{85}' | '\u{2028}' | '\u{2029}');
     if !characters.iter().all(printable) || pair(|c| c == ' ', is_break) || pair(is_break, |c| c == ' ') {
-        return Style::Double;
+        return ScalarStyle::Double;
     }
     if text.is_empty()
         || text.starts_with(' ')
@@ -35,9 +35,9 @@ pub fn style(text: &str, flow: bool) -> Style {
         || has_indicator(&characters, flow)
         || means_something_else(text)
     {
-        return Style::Single;
+        return ScalarStyle::Single;
     }
-    Style::Plain
+    ScalarStyle::Plain
 }
 
 fn has_indicator(characters: &[char], flow: bool) -> bool {

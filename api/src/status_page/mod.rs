@@ -9,7 +9,7 @@ use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REFERRER_POLICY, VARY};
 use http::header::{X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
 
-use crate::response::{self, Answer};
+use crate::response::{self, HttpResponse};
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -39,7 +39,7 @@ pub(crate) fn is_wanted(path: &str, headers: &HeaderMap) -> bool {
 }
 
 /// Returns the page. It may not be shown in a frame of another site.
-pub(crate) fn page() -> Answer {
+pub(crate) fn page() -> HttpResponse {
     let (page, policy) = &*PAGE;
     let mut answer = response::page(page.as_str());
     let policy = HeaderValue::from_str(policy).unwrap_or(HeaderValue::from_static("default-src 'none'"));

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use crate::stage::{NODE1, NODE2, Stage};
+use crate::ctl_fixture::{CtlFixture, NODE1, NODE2};
 
 /// Checks a configuration with the real HAProxy.
-fn accepted(stage: &Stage, text: &str) {
+fn accepted(stage: &CtlFixture, text: &str) {
     let file = stage.write("haproxy.cfg", text);
     let program = ["/usr/sbin/haproxy", "/usr/local/sbin/haproxy", "/usr/bin/haproxy"];
     let program = program.into_iter().find(|path| std::path::Path::new(path).exists());
@@ -16,7 +16,7 @@ fn accepted(stage: &Stage, text: &str) {
 
 #[test]
 fn haproxy_accepts_what_is_printed() {
-    let mut stage = Stage::new();
+    let mut stage = CtlFixture::new();
     let plain = stage.shown(&["haproxy"]);
     for line in [
         "listen write\n    bind *:5000\n    option httpchk GET /primary\n    server node1 127.0.0.1:30541 port 9\n",
@@ -52,7 +52,7 @@ fn haproxy_accepts_what_is_printed() {
 
 #[test]
 fn haproxy_refuses_what_cannot_work() {
-    let mut stage = Stage::new();
+    let mut stage = CtlFixture::new();
     let twice = stage.refused(&["haproxy", "--read", "5000=/replica"]);
     assert!(twice.contains("port 5000 is given twice"), "{twice}");
     let unknown = stage.run(&["haproxy", "--read", "5001=/replika"]);
@@ -64,7 +64,7 @@ fn haproxy_refuses_what_cannot_work() {
 
 #[test]
 fn a_connection_string_names_every_member() {
-    let stage = Stage::new();
+    let stage = CtlFixture::new();
     assert_eq!(
         stage.shown(&["connection-string", "-d", "shop", "-U", "app"]),
         "host=127.0.0.1,127.0.0.1 port=30541,30542 dbname=shop user=app target_session_attrs=read-write \

@@ -2,15 +2,15 @@
 //! Patroni, and the real REST server.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
-mod changes;
 mod clients;
+mod ctl_fixture;
 #[path = "../rest/fixture.rs"]
 #[allow(dead_code, reason = "shared with the tests of the REST server")]
 mod fixture;
-#[path = "../../../dcs/tests/ground/mod.rs"]
-mod ground;
-mod looks;
 mod members;
+mod read_commands;
 mod sql;
-mod stage;
 mod store_callers;
+#[path = "../../../dcs/tests/store_fixture/mod.rs"]
+mod store_fixture;
+mod write_commands;

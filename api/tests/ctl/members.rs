@@ -3,34 +3,34 @@
 
 use std::sync::Arc;
 
-use api::command::{Asked, Command, Reply};
-use api::recording::Entry;
-use api::server::Settings;
+use api::command::{CommandReply, PendingCommand, RestCommand};
+use api::recording::DecisionSummary;
+use api::server::ServerSettings;
 use config::Secret;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::fixture::{Served, later, primary, settings};
-use crate::stage::{Done, NODE1, NODE2, Stage};
+use crate::ctl_fixture::{CtlFixture, CtlRun, NODE1, NODE2};
+use crate::fixture::{RestFixture, later, primary, settings};
 
 /// The test cluster with a REST API for every member.
-struct Cluster {
-    stage: Stage,
-    served: Served,
+struct RestCluster {
+    stage: CtlFixture,
+    served: RestFixture,
 }
 
-impl Cluster {
+impl RestCluster {
     fn new() -> Self {
         Self::with(settings())
     }
 
-    fn with(settings: Settings) -> Self {
-        let mut stage = Stage::new();
+    fn with(settings: ServerSettings) -> Self {
+        let mut stage = CtlFixture::new();
         let mut status = primary(later());
         status.why.because = "I hold the lease".to_owned();
         status.why.steps = vec!["publish".to_owned()];
         status.why.obstacles.insert(config::NodeName::new("node2").unwrap(), None);
-        let served = Served::new(settings, status);
+        let served = RestFixture::new(settings, status);
         let at = served.address.to_string();
         stage.put("members/node1", &NODE1.replace("127.0.0.1:9", &at));
         stage.put("members/node2", &NODE2.replace("127.0.0.1:9", &at));
@@ -38,7 +38,11 @@ impl Cluster {
     }
 
     /// Runs the program and answers each of its requests with `reply`.
-    fn run(&mut self, args: &[&str], reply: impl Fn(&Command) -> Reply) -> (Done, Vec<Command>) {
+    fn run(
+        &mut self,
+        args: &[&str],
+        reply: impl Fn(&RestCommand) -> CommandReply,
+    ) -> (CtlRun, Vec<RestCommand>) {
         self.play(args, "", reply, |_| {})
     }
 
@@ -47,13 +51,13 @@ impl Cluster {
         &mut self,
         args: &[&str],
         typed: &str,
-        reply: impl Fn(&Command) -> Reply,
-        then: impl Fn(&mut Stage),
-    ) -> (Done, Vec<Command>) {
+        reply: impl Fn(&RestCommand) -> CommandReply,
+        then: impl Fn(&mut CtlFixture),
+    ) -> (CtlRun, Vec<RestCommand>) {
         let command = self.stage.command(args);
         let mut heard = Vec::new();
         let done = std::thread::scope(|scope| {
-            let program = scope.spawn(move || crate::stage::finish(command, typed));
+            let program = scope.spawn(move || crate::ctl_fixture::finish(command, typed));
             while !program.is_finished() {
                 let before = heard.len();
                 answer(&mut self.served.asked, &reply, &mut heard);
@@ -67,7 +71,11 @@ impl Cluster {
     }
 }
 
-fn answer(asked: &mut mpsc::Receiver<Asked>, reply: &impl Fn(&Command) -> Reply, heard: &mut Vec<Command>) {
+fn answer(
+    asked: &mut mpsc::Receiver<PendingCommand>,
+    reply: &impl Fn(&RestCommand) -> CommandReply,
+    heard: &mut Vec<RestCommand>,
+) {
     match asked.try_recv() {
         Ok(request) => {
             let _ = request.answer.send(reply(&request.command));
@@ -81,14 +89,14 @@ fn answer(asked: &mut mpsc::Receiver<Asked>, reply: &impl Fn(&Command) -> Reply,
 /// P180.
 #[test]
 fn switchover_goes_to_the_leader() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let (done, heard) = cluster.run(&["switchover", "--candidate", "node2", "--force"], |_| {
-        Reply::text(200, "Successfully switched over to \"node2\"")
+        CommandReply::text(200, "Successfully switched over to \"node2\"")
     });
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.starts_with("Current cluster topology\n+ Cluster: batman"), "{done:?}");
     assert!(done.out.contains(" Successfully switched over to \"node2\"\n+ Cluster: batman"), "{done:?}");
-    let [Command::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!((wish.leader.as_deref(), wish.candidate.as_deref()), (Some("node1"), Some("node2")));
     assert_eq!(cluster.stage.get("failover"), None);
 }
@@ -97,9 +105,9 @@ fn switchover_goes_to_the_leader() {
 /// request into the store.
 #[test]
 fn a_refusal_is_a_failure() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let text = "switchover is not possible: no good candidates have been found";
-    let (done, _) = cluster.run(&["switchover", "--force"], |_| Reply::text(412, text));
+    let (done, _) = cluster.run(&["switchover", "--force"], |_| CommandReply::text(412, text));
     assert_eq!(done.code, 1, "{done:?}");
     assert!(
         done.err.contains(&format!("Switchover failed, details: 412, {text}; matriarchctl why")),
@@ -111,27 +119,27 @@ fn a_refusal_is_a_failure() {
 /// P179: without a leader, the command asks the candidate.
 #[test]
 fn failover_works_without_a_leader() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     cluster.stage.delete("leader");
     let (done, heard) = cluster.run(&["failover", "--candidate", "node2", "--force"], |_| {
-        Reply::text(200, "Successfully failed over to \"node2\"")
+        CommandReply::text(200, "Successfully failed over to \"node2\"")
     });
     assert_eq!(done.code, 0, "{done:?}");
-    let [Command::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!((wish.leader.as_deref(), wish.candidate.as_deref()), (None, Some("node2")));
 }
 
 /// P176: with `--wait`, every member must have noticed the pause; P181 filters; P183; P185.
 #[test]
 fn pause_waits_for_every_member() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let paused = |text: &str, at: &str| {
         text.replace("127.0.0.1:9", at).replace("\"timeline\"", "\"pause\":true,\"timeline\"")
     };
-    let ok = |_: &Command| Reply::json(200, json!({"pause": true}));
+    let ok = |_: &RestCommand| CommandReply::json(200, json!({"pause": true}));
     let (done, heard) = cluster.run(&["pause"], ok);
     assert_eq!((done.code, done.out.as_str()), (0, "Success: cluster management is paused\n"), "{done:?}");
-    assert_eq!(heard, [Command::PatchConfig(json!({"pause": true}))]);
+    assert_eq!(heard, [RestCommand::PatchConfig(json!({"pause": true}))]);
 
     let at = cluster.served.address.to_string();
     cluster.stage.put("members/node1", &paused(NODE1, &at));
@@ -146,16 +154,16 @@ fn pause_waits_for_every_member() {
     cluster.stage.put("config", r#"{"pause":true}"#);
     let (done, heard) = cluster.run(&["resume"], ok);
     assert_eq!((done.code, done.out.as_str()), (0, "Success: cluster management is resumed\n"), "{done:?}");
-    assert_eq!(heard, [Command::PatchConfig(json!({"pause": null}))]);
+    assert_eq!(heard, [RestCommand::PatchConfig(json!({"pause": null}))]);
 }
 
 /// P187: the command asks the leader and waits until the cluster has changed.
 #[test]
 fn a_cluster_begins_and_ends_to_follow_another_one() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let at = cluster.served.address.to_string();
     let follows = NODE1.replace("127.0.0.1:9", &at).replace("\"primary\"", "\"standby_leader\"");
-    let ok = |_: &Command| Reply::json(200, json!({}));
+    let ok = |_: &RestCommand| CommandReply::json(200, json!({}));
     let said = cluster.stage.run(&["promote-cluster", "--force"]);
     assert!(said.code == 1 && said.err.contains("already in the required state"), "{said:?}");
     assert_eq!(cluster.stage.run(&["demote-cluster", "--force"]).code, 2, "it does not say whom to follow");
@@ -172,7 +180,7 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
         "{done:?}"
     );
     let source = json!({"host": "db9", "port": 5433, "primary_slot_name": "s"});
-    assert_eq!(heard, [Command::PatchConfig(json!({"standby_cluster": source}))]);
+    assert_eq!(heard, [RestCommand::PatchConfig(json!({"standby_cluster": source}))]);
 
     cluster.stage.put("config", r#"{"loop_wait":1}"#);
     let (done, _) = cluster.play(&demote, "", ok, |stage| stage.put("members/node1", &follows));
@@ -186,14 +194,14 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
     let (done, heard) =
         cluster.play(&["promote-cluster", "--force"], "", ok, |stage| stage.put("members/node1", &leads));
     assert!(done.code == 0 && done.out.contains(" cluster is successfully promoted\n"), "{done:?}");
-    assert_eq!(heard, [Command::PatchConfig(json!({"standby_cluster": null}))]);
+    assert_eq!(heard, [RestCommand::PatchConfig(json!({"standby_cluster": null}))]);
 }
 
 /// P181, P182: filters are sent to the members. Roles, `--pending` and `--any` choose the members.
 #[test]
 fn restart_chooses_members() {
-    let mut cluster = Cluster::new();
-    let ok = |_: &Command| Reply::text(200, "restarted successfully");
+    let mut cluster = RestCluster::new();
+    let ok = |_: &RestCommand| CommandReply::text(200, "restarted successfully");
     let (done, heard) = cluster.run(&["restart", "batman", "node2", "--force"], ok);
     assert!(done.code == 0 && done.out.ends_with("\nSuccess: restart on member node2\n"), "{done:?}");
     assert_eq!(heard.len(), 1);
@@ -223,14 +231,14 @@ fn restart_chooses_members() {
         "16.1",
         "--force",
     ];
-    let (done, heard) = cluster.run(&later, |_| Reply::text(202, "Restart scheduled"));
+    let (done, heard) = cluster.run(&later, |_| CommandReply::text(202, "Restart scheduled"));
     assert!(done.out.ends_with("Success: restart scheduled on member node2\n"), "{done:?}");
-    let [Command::Restart(restart)] = heard.as_slice() else { panic!("{heard:?}") };
+    let [RestCommand::Restart(restart)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!(restart.schedule.as_ref().unwrap().1, "2099-01-01T00:00:00+00:00");
     assert_eq!(restart.postgres_version, Some((160_001, "16.1".to_owned())));
 
-    let (done, _) =
-        cluster.run(&["restart", "batman", "node2", "--force"], |_| Reply::text(503, "restart failed"));
+    let (done, _) = cluster
+        .run(&["restart", "batman", "node2", "--force"], |_| CommandReply::text(503, "restart failed"));
     assert_eq!(done.code, 1, "{done:?}");
     assert!(
         done.out.ends_with("Failed: restart for member node2, status code=503, (restart failed)\n"),
@@ -244,12 +252,12 @@ fn restart_chooses_members() {
 /// restarted in place.
 #[test]
 fn a_restart_of_all_leaves_a_primary_for_writes() {
-    let reply = |command: &Command| match command {
-        Command::Handover(_) => Reply::text(200, "Successfully switched over to \"node2\""),
-        _ => Reply::text(200, "restarted successfully"),
+    let reply = |command: &RestCommand| match command {
+        RestCommand::Handover(_) => CommandReply::text(200, "Successfully switched over to \"node2\""),
+        _ => CommandReply::text(200, "restarted successfully"),
     };
     let all = ["restart", "batman", "--force"];
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let asked = std::cell::Cell::new(0);
     let (done, heard) = cluster.play(&all, "", reply, |stage| {
         asked.set(asked.get() + 1);
@@ -261,11 +269,11 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
     let end = "\nSuccess: restart on member node2\nSuccessfully switched over to \"node2\", before node1 is restarted\n\
                Success: restart on member node1\n";
     assert!(done.out.ends_with(end), "{done:?}");
-    assert!(matches!(heard.as_slice(), [Command::Restart(_), Command::Handover(_)]), "{heard:?}");
+    assert!(matches!(heard.as_slice(), [RestCommand::Restart(_), RestCommand::Handover(_)]), "{heard:?}");
 
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let (done, heard) = cluster.run(&all, |command| match command {
-        Command::Handover(_) => Reply::text(412, "no good candidates have been found"),
+        RestCommand::Handover(_) => CommandReply::text(412, "no good candidates have been found"),
         _ => reply(command),
     });
     assert!(
@@ -273,7 +281,10 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
         "{done:?}"
     );
     assert!(
-        matches!(heard.as_slice(), [Command::Restart(_), Command::Handover(_), Command::Restart(_)]),
+        matches!(
+            heard.as_slice(),
+            [RestCommand::Restart(_), RestCommand::Handover(_), RestCommand::Restart(_)]
+        ),
         "{heard:?}"
     );
 
@@ -288,9 +299,9 @@ fn a_restart_of_all_leaves_a_primary_for_writes() {
 /// If the restart of one member fails, the other members are not restarted.
 #[test]
 fn a_restart_stops_at_the_first_failure() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let (done, heard) =
-        cluster.run(&["restart", "batman", "--force"], |_| Reply::text(503, "restart failed"));
+        cluster.run(&["restart", "batman", "--force"], |_| CommandReply::text(503, "restart failed"));
     assert_eq!((done.code, heard.len()), (1, 1), "{done:?}");
     assert!(done.err.contains("stopped at node2, which was not restarted; not tried: node1."), "{done:?}");
 }
@@ -298,8 +309,8 @@ fn a_restart_stops_at_the_first_failure() {
 /// P182: a member that does not meet the conditions is skipped. This is not a failure.
 #[test]
 fn a_restart_passes_over_members_that_need_none() {
-    let mut cluster = Cluster::new();
-    let unmet = |_: &Command| Reply::text(503, "restart conditions are not satisfied");
+    let mut cluster = RestCluster::new();
+    let unmet = |_: &RestCommand| CommandReply::text(503, "restart conditions are not satisfied");
     let (done, heard) = cluster.run(&["restart", "batman", "--pg-version", "15.1", "--force"], unmet);
     assert_eq!((done.code, heard.len()), (0, 2), "{done:?}");
     assert!(done.out.ends_with("Skipped: member node1, restart conditions are not satisfied\n"), "{done:?}");
@@ -308,25 +319,25 @@ fn a_restart_passes_over_members_that_need_none() {
 /// P183: the text says how long a reload can take (`loop_wait`).
 #[test]
 fn reload_tells_when_it_happens() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let (done, heard) =
-        cluster.run(&["reload", "batman", "--force"], |_| Reply::text(202, "reload scheduled"));
+        cluster.run(&["reload", "batman", "--force"], |_| CommandReply::text(202, "reload scheduled"));
     assert_eq!(done.code, 0, "{done:?}");
     let text = "Reload request received for member node2 and will be processed within 1 seconds\n";
     assert!(done.out.ends_with(text), "{done:?}");
-    assert_eq!(heard, [Command::Reload, Command::Reload]);
+    assert_eq!(heard, [RestCommand::Reload, RestCommand::Reload]);
 }
 
 /// P184: the options are sent to the member. A busy member is interrupted only with consent.
 #[test]
 fn reinit_names_its_source() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let args = ["reinit", "batman", "node2", "--force", "--from-leader", "--wait"];
-    let (done, heard) = cluster.run(&args, |_| Reply::text(200, "reinitialize started"));
+    let (done, heard) = cluster.run(&args, |_| CommandReply::text(200, "reinitialize started"));
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.ends_with("Reinitialize is completed on: node2\n"), "{done:?}");
-    assert_eq!(heard, [Command::Reinitialize { force: true, from_leader: true, entry: None }]);
-    let busy = |_: &Command| Reply::text(503, "restart already in progress");
+    assert_eq!(heard, [RestCommand::Reinitialize { force: true, from_leader: true, entry: None }]);
+    let busy = |_: &RestCommand| CommandReply::text(503, "restart already in progress");
     let (done, _) = cluster.run(&args, busy);
     assert_eq!(done.code, 1, "{done:?}");
     // Only one of two questions is answered, so the command fails. It must not claim that nothing
@@ -339,40 +350,41 @@ fn reinit_names_its_source() {
 /// P185: only members with a scheduled restart are called. P178: a scheduled switchover.
 #[test]
 fn flush_takes_schedules_back() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let at = cluster.served.address.to_string();
     let scheduled = NODE2.replace("127.0.0.1:9", &at).replace(
         "\"timeline\"",
         "\"scheduled_restart\":{\"schedule\":\"2099-01-01T00:00:00+00:00\"},\"timeline\"",
     );
     cluster.stage.put("members/node2", &scheduled);
-    let (done, heard) = cluster
-        .run(&["flush", "batman", "restart", "--force"], |_| Reply::text(200, "scheduled restart deleted"));
+    let (done, heard) = cluster.run(&["flush", "batman", "restart", "--force"], |_| {
+        CommandReply::text(200, "scheduled restart deleted")
+    });
     let text = "No scheduled restart for member node1\nSuccess: flush scheduled restart for member node2\n";
     assert!(done.code == 0 && done.out.ends_with(text), "{done:?}");
-    assert_eq!(heard, [Command::CancelRestart]);
+    assert_eq!(heard, [RestCommand::CancelRestart]);
 
     cluster.stage.put("failover", r#"{"leader":"node1","scheduled_at":"2099-11-20T09:04:00+00:00"}"#);
-    let (done, heard) =
-        cluster.run(&["flush", "batman", "switchover"], |_| Reply::text(200, "scheduled switchover deleted"));
+    let (done, heard) = cluster
+        .run(&["flush", "batman", "switchover"], |_| CommandReply::text(200, "scheduled switchover deleted"));
     assert_eq!((done.code, done.out.as_str()), (0, "Success: scheduled switchover deleted\n"), "{done:?}");
-    assert_eq!(heard, [Command::CancelSwitchover]);
+    assert_eq!(heard, [RestCommand::CancelSwitchover]);
 }
 
 /// P162: the daemon stops and Postgres keeps running.
 #[test]
 fn handover_asks_the_named_member() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let (done, heard) =
-        cluster.run(&["handover", "batman", "node2", "--force"], |_| Reply::text(202, "leaving"));
+        cluster.run(&["handover", "batman", "node2", "--force"], |_| CommandReply::text(202, "leaving"));
     assert!(done.code == 0 && done.out.ends_with("Success: handover for member node2\n"), "{done:?}");
-    assert_eq!(heard, [Command::LeaveRunning]);
+    assert_eq!(heard, [RestCommand::LeaveRunning]);
 }
 
 /// P171: prints the versions of the member and of Postgres.
 #[test]
 fn version_asks_members() {
-    let cluster = Cluster::new();
+    let cluster = RestCluster::new();
     let own = format!("matriarchctl version {}\n", env!("CARGO_PKG_VERSION"));
     assert_eq!(cluster.stage.shown(&["version"]), own);
     let shown = cluster.stage.shown(&["version", "batman", "node2"]);
@@ -383,7 +395,7 @@ fn version_asks_members() {
 /// `why` shows the last reason of each member, and what prevents it from becoming leader.
 #[test]
 fn why_shows_reasons() {
-    let cluster = Cluster::new();
+    let cluster = RestCluster::new();
     let shown = cluster.stage.shown(&["why", "-f", "json"]);
     let rows: Value = serde_json::from_str(&shown).unwrap();
     assert_eq!(rows[0]["Member"], "node1");
@@ -397,7 +409,7 @@ fn why_shows_reasons() {
 /// could lead.
 #[test]
 fn why_says_who_does_not_answer() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     cluster.stage.put("members/node2", NODE2);
     let rows: Value = serde_json::from_str(&cluster.stage.shown(&["why", "-f", "json"])).unwrap();
     assert_eq!(rows[0]["Because"], "I hold the lease");
@@ -415,8 +427,8 @@ fn why_says_who_does_not_answer() {
 /// store or a configuration.
 #[test]
 fn why_shows_what_happened() {
-    let cluster = Cluster::new();
-    let entry = |second: u32, because: &str| Entry {
+    let cluster = RestCluster::new();
+    let entry = |second: u32, because: &str| DecisionSummary {
         at: format!("2026-11-20T02:00:0{second}+00:00"),
         quiet: 4,
         lost: u64::from(second == 2),
@@ -438,7 +450,7 @@ fn why_shows_what_happened() {
     assert!(shown.contains("2026-11-20 02:00:02.000") && !shown.contains("02:00:01"), "{shown}");
 
     let header = r#"{"matriarch_decisions":2,"version":"0.1.0","scope":"batman","name":"node7"}"#;
-    let line = |entry: &Entry| serde_json::to_string(entry).unwrap();
+    let line = |entry: &DecisionSummary| serde_json::to_string(entry).unwrap();
     let text = format!("{header}\n{}\n{}\n{{\"at\"", line(&entry(1, "a")), line(&entry(3, "c")));
     let file = cluster.stage.write("decisions.jsonl", &text);
     let nowhere = cluster.stage.home().join("missing.yml").display().to_string();
@@ -456,7 +468,7 @@ fn why_shows_what_happened() {
 /// A cluster with running members is not removed, because they would write their keys again.
 #[test]
 fn a_living_cluster_is_not_removed() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let before = cluster.stage.keys();
     let done = cluster.stage.typed(&["remove", "batman"], "batman\nYes I am aware\nnode1\n");
     assert_eq!(done.code, 1, "{done:?}");
@@ -467,14 +479,17 @@ fn a_living_cluster_is_not_removed() {
 /// If the store is down, the command shows what a member knows, and members still accept changes.
 #[test]
 fn a_member_answers_when_the_store_is_gone() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let url = format!("http://{}", cluster.served.address);
     let at = cluster.served.address.port();
     let mut view = crate::fixture::view();
     for member in view.members.values_mut() {
         member.api_url = Some(format!("http://127.0.0.1:{at}/patroni"));
     }
-    let _ = cluster.served.seen.send(dcs::Seen { view: Some(Arc::new(view)), ..dcs::Seen::default() });
+    let _ = cluster
+        .served
+        .seen
+        .send(dcs::WatchedView { view: Some(Arc::new(view)), ..dcs::WatchedView::default() });
     cluster.stage.server.kill();
     let done = cluster.stage.run(&["--url", &url, "list"]);
     assert_eq!(done.code, 0, "{done:?}");
@@ -489,7 +504,7 @@ fn a_member_answers_when_the_store_is_gone() {
     assert_eq!(cluster.stage.shown(&["--url", &url, "history", "-f", "tsv"]).lines().count(), 1);
     let (done, heard) = cluster
         .run(&["--url", &url, "switchover", "--candidate", "node2", "--force"], |_| {
-            Reply::text(200, "Successfully switched over to \"node2\"")
+            CommandReply::text(200, "Successfully switched over to \"node2\"")
         });
     assert_eq!((done.code, heard.len()), (0, 1), "{done:?}");
     // After a long outage the data of the member is old. It is still shown, with a note.
@@ -514,8 +529,8 @@ fn a_member_answers_when_the_store_is_gone() {
 #[test]
 fn the_login_is_sent() {
     let login = Some(("adm".to_owned(), Secret::new("se cret".to_owned())));
-    let mut cluster = Cluster::with(Settings { authentication: login, ..settings() });
-    let ok = |_: &Command| Reply::text(200, "Successfully switched over to \"node2\"");
+    let mut cluster = RestCluster::with(ServerSettings { authentication: login, ..settings() });
+    let ok = |_: &RestCommand| CommandReply::text(200, "Successfully switched over to \"node2\"");
     let (done, heard) = cluster.run(&["switchover", "--force"], ok);
     assert_eq!((done.code, heard.len()), (1, 0), "{done:?}");
     assert!(done.err.contains("details: 401") && done.err.contains("ctl.authentication"), "{done:?}");
@@ -538,20 +553,21 @@ fn the_login_is_sent() {
 /// answer, they are written into the store.
 #[test]
 fn settings_go_through_a_member() {
-    let mut cluster = Cluster::new();
+    let mut cluster = RestCluster::new();
     let change = ["edit-config", "-s", "ttl=21", "--force"];
     let before = cluster.stage.get("config");
     for code in [400, 401, 403, 429] {
-        let (done, heard) = cluster.run(&change, |_| Reply::text(code, "ask a user with the role approve"));
+        let (done, heard) =
+            cluster.run(&change, |_| CommandReply::text(code, "ask a user with the role approve"));
         assert_eq!((done.code, heard.len()), (1, 1), "{code}: {done:?}");
         assert!(done.err.contains("ask a user with the role approve"), "{done:?}");
         assert_eq!(cluster.stage.get("config"), before, "{code}");
     }
-    let (done, heard) = cluster.run(&change, |_| Reply::text(200, "{}"));
+    let (done, heard) = cluster.run(&change, |_| CommandReply::text(200, "{}"));
     assert_eq!(done.code, 0, "{done:?}");
-    assert!(matches!(heard.as_slice(), [Command::PutConfig(_)]), "{heard:?}");
+    assert!(matches!(heard.as_slice(), [RestCommand::PutConfig(_)]), "{heard:?}");
     assert_eq!(cluster.stage.get("config"), before, "the member has written it");
-    let (done, _) = cluster.run(&change, |_| Reply::text(503, "it cannot reach the store"));
+    let (done, _) = cluster.run(&change, |_| CommandReply::text(503, "it cannot reach the store"));
     assert_eq!(done.code, 0, "{done:?}");
     assert!(cluster.stage.get("config").unwrap().contains("\"ttl\":21"));
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use dcs::Moment;
 
-use crate::ground::packages;
-use crate::stage::{NODE1, NODE2, Stage};
+use crate::ctl_fixture::{CtlFixture, NODE1, NODE2};
+use crate::store_fixture::packages;
 
 /// A Postgres server for this test. It ends with the test.
-struct Postgres {
+struct QueryServer {
     port: u16,
     process: Child,
     dir: tempfile::TempDir,
@@ -33,7 +33,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-impl Postgres {
+impl QueryServer {
     fn start() -> Self {
         let (dir, bin) = (tempfile::tempdir().unwrap(), packages::get_postgres().unwrap());
         let data = dir.path().join("data");
@@ -58,7 +58,7 @@ impl Postgres {
     }
 }
 
-impl Drop for Postgres {
+impl Drop for QueryServer {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default());
@@ -73,13 +73,13 @@ impl Drop for Postgres {
 /// P173: rows are read by role and by member, in every format. Errors are shown as errors.
 #[test]
 fn query_finds_its_member_and_shows_rows() {
-    let mut stage = Stage::new();
-    let postgres = Postgres::start();
+    let mut stage = CtlFixture::new();
+    let postgres = QueryServer::start();
     for (key, value) in [("members/node1", NODE1), ("members/node2", NODE2)] {
         let at = |port: &str| value.replace(port, &postgres.port.to_string());
         stage.put(key, &if key.ends_with('1') { at("30541") } else { at("30542") });
     }
-    let query = |stage: &Stage, more: &[&str], sql: &str| {
+    let query = |stage: &CtlFixture, more: &[&str], sql: &str| {
         let args = [&["query", "-U", "postgres", "-d", "postgres", "-c", sql], more].concat();
         stage.run(&args)
     };

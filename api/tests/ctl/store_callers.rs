@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use config::Secret;
 use dcs::{Moment, StoreError};
 
-use crate::fixture::{Served, later, primary, settings};
-use crate::ground::members::{self, Members};
-use crate::stage::{CONFIG, Done, NODE1, finish};
+use crate::ctl_fixture::{CONFIG, CtlRun, NODE1, finish};
+use crate::fixture::{RestFixture, later, primary, settings};
+use crate::store_fixture::members::{self, RaftMembers};
 
 /// The secret of the cluster's members.
 const SECRET: &str = "of the members";
@@ -37,17 +37,17 @@ const REFUSALS: [&str; 5] = [
 ];
 
 /// A store with one member, and the REST server of that member.
-struct Store {
-    members: Members,
-    served: Served,
+struct StoreWithRest {
+    members: RaftMembers,
+    served: RestFixture,
     dir: tempfile::TempDir,
 }
 
-impl Store {
-    async fn new(members: Members) -> Self {
+impl StoreWithRest {
+    async fn new(members: RaftMembers) -> Self {
         let store = Self {
             members,
-            served: Served::new(settings(), primary(later())),
+            served: RestFixture::new(settings(), primary(later())),
             dir: tempfile::tempdir().unwrap(),
         };
         let node = NODE1.replace("127.0.0.1:9", &store.served.address.to_string());
@@ -65,7 +65,7 @@ impl Store {
 
     /// Writes a record as soon as the store has a leader.
     async fn put(&self, key: &str, value: &str) {
-        let end = Moment::now() + crate::ground::PATIENCE;
+        let end = Moment::now() + crate::store_fixture::PATIENCE;
         loop {
             match self.members.get(0).put(&format!("/service/batman/{key}"), value).await {
                 Err(StoreError::Unknown(_) | StoreError::Unreachable(_)) if Moment::now() < end => {}
@@ -111,7 +111,7 @@ impl Store {
             COMMANDS.map(|(name, arguments, _)| self.command(&file, user, name, arguments));
         // A refused command waits for some seconds. The last one changes what the others need.
         let running = others.map(|command| std::thread::spawn(move || finish(command, "")));
-        let mut results: Vec<Done> = running.into_iter().map(|thread| thread.join().unwrap()).collect();
+        let mut results: Vec<CtlRun> = running.into_iter().map(|thread| thread.join().unwrap()).collect();
         results.push(finish(new_secret, ""));
         self.put("matriarch/secret", SECRET).await;
         let mut row = format!("| {says} |");
@@ -131,15 +131,15 @@ fn password(text: &str) -> String {
 
 /// A store with a password. Its second member is removed, and then the password is changed.
 async fn with_password() -> String {
-    let mut members = Members::new(2);
+    let mut members = RaftMembers::new(2);
     for config in &mut members.configs {
         config.scope = Some("batman".to_owned());
         config.password = Some(Secret::new(OLD.to_owned()));
     }
     (0..2).for_each(|member| members.start(member));
-    let mut store = Store::new(members).await;
+    let mut store = StoreWithRest::new(members).await;
     let (gone, dcs) = (store.members.address(1), store.members.dcs(0));
-    let end = Moment::now() + crate::ground::PATIENCE;
+    let end = Moment::now() + crate::store_fixture::PATIENCE;
     while dcs.store_members().await.map_or(2, |all| all.len()) > 1 {
         // The answer is lost if the member that answers is removed.
         let removed = dcs.remove_store_member(&gone.to_string(), false).await;
@@ -164,13 +164,13 @@ async fn with_password() -> String {
 
 /// A store with certificates, and without a password.
 async fn with_certificates() -> String {
-    let (authority, mut members) = (members::authority(), Members::new(1));
+    let (authority, mut members) = (members::authority(), RaftMembers::new(1));
     let host = members.address(0).host;
     members.configs[0].scope = Some("batman".to_owned());
     members.configs[0].password = None;
     members.configs[0].tls = Some(members::tls(members.dir(), "m0", &host, &authority));
     members.start(0);
-    let store = Store::new(members).await;
+    let store = StoreWithRest::new(members).await;
     let files = |name: &str, host: &str, by: &_| {
         let tls = members::tls(store.dir.path(), name, host, by);
         let ours = &store.members.configs[0].tls.as_ref().unwrap().cacert;

@@ -3,31 +3,34 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api::client::{Client, ClientSettings};
-use api::server::Settings;
+use api::client::{ClientSettings, RestClient};
+use api::server::ServerSettings;
 use api::tls::{ClientFiles, ServerFiles, VerifyServer};
 use config::{Secret, VerifyClient};
-use dcs::Seen;
+use dcs::WatchedView;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::fixture::{Served, later, name, primary, settings, view};
+use crate::fixture::{RestFixture, later, name, primary, settings, view};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-pub fn guarded() -> Settings {
-    Settings { authentication: Some(("admin".to_owned(), Secret::new("secret".to_owned()))), ..settings() }
+pub fn guarded() -> ServerSettings {
+    ServerSettings {
+        authentication: Some(("admin".to_owned(), Secret::new("secret".to_owned()))),
+        ..settings()
+    }
 }
 
-pub fn sigterm(served: &Served, headers: &str) -> (u16, String, String) {
+pub fn sigterm(served: &RestFixture, headers: &str) -> (u16, String, String) {
     served.call("POST", "/sigterm", headers, "{}")
 }
 
 /// P106.
 #[test]
 fn passwords_are_asked_for_in_patronis_words() {
-    let served = Served::new(guarded(), primary(later()));
+    let served = RestFixture::new(guarded(), primary(later()));
     for (headers, expected) in [
         ("", "no auth header received"),
         ("Authorization: Basic YWRtaW46d3Jvbmc=\r\n", "not authenticated"),
@@ -51,7 +54,7 @@ fn passwords_are_asked_for_in_patronis_words() {
 #[test]
 fn reading_needs_no_password() {
     let allowlist = vec!["10.255.255.1".to_owned()];
-    let served = Served::new(Settings { allowlist, ..guarded() }, primary(later()));
+    let served = RestFixture::new(ServerSettings { allowlist, ..guarded() }, primary(later()));
     for path in
         ["/primary", "/patroni", "/cluster", "/config", "/history", "/metrics", "/why", "/openapi.json"]
     {
@@ -61,8 +64,10 @@ fn reading_needs_no_password() {
 
 fn from_loopback(allowlist: &[&str], allowlist_include_members: bool) -> (u16, String) {
     let allowlist = allowlist.iter().map(|entry| (*entry).to_owned()).collect();
-    let served =
-        Served::new(Settings { allowlist, allowlist_include_members, ..guarded() }, primary(later()));
+    let served = RestFixture::new(
+        ServerSettings { allowlist, allowlist_include_members, ..guarded() },
+        primary(later()),
+    );
     let (code, _, text) = sigterm(&served, "Authorization: Basic YWRtaW46c2VjcmV0\r\n");
     (code, text)
 }
@@ -78,8 +83,10 @@ fn the_allowlist_decides_by_address() {
     assert_eq!(from_loopback(&["127.0.0.0/255.0.0.0"], false).0, 202);
     assert_eq!(from_loopback(&["localhost"], false).0, 202);
     assert_eq!(from_loopback(&["no-such-host.invalid"], false), denied, "an unresolvable list admits nobody");
-    let served =
-        Served::new(Settings { allowlist: vec!["10.0.0.0/8".to_owned()], ..guarded() }, primary(later()));
+    let served = RestFixture::new(
+        ServerSettings { allowlist: vec!["10.0.0.0/8".to_owned()], ..guarded() },
+        primary(later()),
+    );
     assert_eq!(sigterm(&served, "").2, "Access is denied");
 }
 
@@ -87,16 +94,17 @@ fn the_allowlist_decides_by_address() {
 #[test]
 fn members_may_be_allowed() {
     assert_eq!(from_loopback(&[], true).0, 202, "node1 and node2 are on 127.0.0.1");
-    let served = Served::new(Settings { allowlist_include_members: true, ..settings() }, primary(later()));
+    let served =
+        RestFixture::new(ServerSettings { allowlist_include_members: true, ..settings() }, primary(later()));
     let mut elsewhere = view();
     for member in elsewhere.members.values_mut() {
         member.api_url = Some("http://10.0.0.9:8008/patroni".to_owned());
     }
-    served.seen.send_replace(Seen { view: Some(elsewhere.clone().into()), ..Seen::default() });
+    served.seen.send_replace(WatchedView { view: Some(elsewhere.clone().into()), ..WatchedView::default() });
     assert_eq!(sigterm(&served, "").0, 403);
     let node2 = elsewhere.members.get_mut(&name("node2")).unwrap();
     node2.api_url = Some("http://localhost:8008/patroni".to_owned());
-    served.seen.send_replace(Seen { view: Some(elsewhere.into()), ..Seen::default() });
+    served.seen.send_replace(WatchedView { view: Some(elsewhere.into()), ..WatchedView::default() });
     assert_eq!(sigterm(&served, "").0, 202, "a member named by host");
 }
 
@@ -104,13 +112,16 @@ fn members_may_be_allowed() {
 /// callers out.
 #[test]
 fn members_call_each_other_from_any_address() {
-    let call = |settings: Settings, path: &str| {
-        let served = Served::new(Settings { allowlist_include_members: true, ..settings }, primary(later()));
+    let call = |settings: ServerSettings, path: &str| {
+        let served = RestFixture::new(
+            ServerSettings { allowlist_include_members: true, ..settings },
+            primary(later()),
+        );
         let mut elsewhere = view();
         for member in elsewhere.members.values_mut() {
             member.api_url = Some("http://10.0.0.9:8008/patroni".to_owned());
         }
-        served.seen.send_replace(Seen { view: Some(elsewhere.into()), ..Seen::default() });
+        served.seen.send_replace(WatchedView { view: Some(elsewhere.into()), ..WatchedView::default() });
         served.call("POST", path, "", "").0
     };
     // The requests are accepted but fail: failsafe mode is off, and the body is empty.
@@ -118,18 +129,18 @@ fn members_call_each_other_from_any_address() {
         assert_eq!(call(settings(), path), answer, "{path}");
         assert_eq!(call(guarded(), path), 401, "{path}");
         let allowlist = vec!["10.0.0.0/8".to_owned()];
-        assert_eq!(call(Settings { allowlist, ..settings() }, path), 403, "{path}");
+        assert_eq!(call(ServerSettings { allowlist, ..settings() }, path), 403, "{path}");
     }
     assert_eq!(call(settings(), "/restart"), 403, "this is for people");
 }
 
 /// A certificate authority and the files of its certificates.
-pub struct Authority {
+pub struct RestCa {
     issuer: Issuer<'static, KeyPair>,
     folder: TempDir,
 }
 
-impl Authority {
+impl RestCa {
     pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -153,7 +164,7 @@ impl Authority {
         path
     }
 
-    pub fn server(&self, verify_client: VerifyClient) -> Settings {
+    pub fn server(&self, verify_client: VerifyClient) -> ServerSettings {
         let certfile = self.sign("server.pem", "127.0.0.1");
         let tls = ServerFiles {
             certfile,
@@ -162,18 +173,18 @@ impl Authority {
             cafile: Some(self.path("ca.pem")),
             verify_client,
         };
-        Settings { tls: Some(tls), ..settings() }
+        ServerSettings { tls: Some(tls), ..settings() }
     }
 
-    pub fn client(&self, verify: VerifyServer, certfile: Option<PathBuf>) -> Client {
+    pub fn client(&self, verify: VerifyServer, certfile: Option<PathBuf>) -> RestClient {
         let certfile = certfile.map(|path| (path, None));
         let tls = ClientFiles { cacert: Some(self.path("ca.pem")), certfile, password: None, verify };
-        Client::new(&ClientSettings { tls, ..ClientSettings::default() }).unwrap()
+        RestClient::new(&ClientSettings { tls, ..ClientSettings::default() }).unwrap()
     }
 }
 
 /// The status code of the answer; `None` without an answer.
-async fn code(client: &Client, served: &Served, method: &str, path: &str) -> Option<u16> {
+async fn code(client: &RestClient, served: &RestFixture, method: &str, path: &str) -> Option<u16> {
     let body = json!({});
     let body = (method != "GET").then_some(&body);
     let url = format!("https://{}{path}", served.address);
@@ -183,18 +194,18 @@ async fn code(client: &Client, served: &Served, method: &str, path: &str) -> Opt
 /// P107.
 #[tokio::test]
 async fn client_certificates_are_asked_for_as_configured() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (RestCa::new(), RestCa::new());
     let without = ours.client(VerifyServer::Name, None);
     let with = ours.client(VerifyServer::Name, Some(ours.sign("client.pem", "client")));
     let foreign = ours.client(VerifyServer::Name, Some(theirs.sign("client.pem", "client")));
-    let served = Served::new(ours.server(VerifyClient::None), primary(later()));
+    let served = RestFixture::new(ours.server(VerifyClient::None), primary(later()));
     assert_eq!(code(&without, &served, "POST", "/sigterm").await, Some(202));
-    let served = Served::new(ours.server(VerifyClient::Optional), primary(later()));
+    let served = RestFixture::new(ours.server(VerifyClient::Optional), primary(later()));
     assert_eq!(code(&without, &served, "GET", "/primary").await, Some(200));
     assert_eq!(code(&without, &served, "POST", "/sigterm").await, Some(403));
     assert_eq!(code(&with, &served, "POST", "/sigterm").await, Some(202));
     assert_eq!(code(&foreign, &served, "GET", "/primary").await, None, "a foreign certificate is refused");
-    let served = Served::new(ours.server(VerifyClient::Required), primary(later()));
+    let served = RestFixture::new(ours.server(VerifyClient::Required), primary(later()));
     assert_eq!(code(&without, &served, "GET", "/primary").await, None);
     assert_eq!(code(&with, &served, "GET", "/primary").await, Some(200));
     assert_eq!(code(&with, &served, "POST", "/sigterm").await, Some(202));
@@ -204,10 +215,10 @@ async fn client_certificates_are_asked_for_as_configured() {
 /// certificates of another authority.
 #[tokio::test]
 async fn clients_verify_as_much_as_they_are_told() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (RestCa::new(), RestCa::new());
     let mut renamed = ours.server(VerifyClient::None);
     renamed.tls.as_mut().unwrap().certfile = ours.sign("other.pem", "other.example");
-    let served = Served::new(renamed, primary(later()));
+    let served = RestFixture::new(renamed, primary(later()));
     for (authority, verify, expected) in [
         (&ours, VerifyServer::Name, None),
         (&ours, VerifyServer::Chain, Some(200)),
@@ -225,7 +236,7 @@ async fn clients_verify_as_much_as_they_are_told() {
 /// certificate. It is valid only for its host name, until it expires.
 #[tokio::test]
 async fn a_self_signed_certificate_serves_for_everything() {
-    let ours = Authority::new();
+    let ours = RestCa::new();
     let own = |file: &str, host: &str, until: i32| {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -244,12 +255,12 @@ async fn a_self_signed_certificate_serves_for_everything() {
             cafile: Some(own.clone()),
             verify_client,
         };
-        Served::new(Settings { tls: Some(tls), ..settings() }, primary(later()))
+        RestFixture::new(ServerSettings { tls: Some(tls), ..settings() }, primary(later()))
     };
     let client = |trusted: &PathBuf, shown: &PathBuf, verify| {
         let certfile = Some((shown.clone(), None));
         let tls = ClientFiles { cacert: Some(trusted.clone()), certfile, password: None, verify };
-        Client::new(&ClientSettings { tls, ..ClientSettings::default() }).unwrap()
+        RestClient::new(&ClientSettings { tls, ..ClientSettings::default() }).unwrap()
     };
     let (good, other) = (own("good.pem", "127.0.0.1", 2090), own("other.pem", "127.0.0.1", 2090));
     let (renamed, expired) = (own("renamed.pem", "db.example", 2090), own("expired.pem", "127.0.0.1", 2020));
@@ -273,10 +284,10 @@ async fn a_self_signed_certificate_serves_for_everything() {
 /// P084: some headers are sent over TLS only.
 #[tokio::test]
 async fn https_headers_are_sent_over_tls() {
-    let authority = Authority::new();
+    let authority = RestCa::new();
     let https_extra_headers = [("Strict-Transport-Security".to_owned(), "max-age=1".to_owned())].into();
-    let settings = Settings { https_extra_headers, ..authority.server(VerifyClient::None) };
-    let served = Served::new(settings, primary(later()));
+    let settings = ServerSettings { https_extra_headers, ..authority.server(VerifyClient::None) };
+    let served = RestFixture::new(settings, primary(later()));
     let client = authority.client(VerifyServer::Name, None);
     let url = format!("https://{}/primary", served.address);
     let answer = client.ask("GET", &url, None, DEADLINE).await.unwrap();
@@ -286,9 +297,9 @@ async fn https_headers_are_sent_over_tls() {
 /// P110: new connections use the new certificates. A broken file changes nothing.
 #[tokio::test]
 async fn certificates_reload_without_a_restart() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let (old, new) = (RestCa::new(), RestCa::new());
     let settings = old.server(VerifyClient::None);
-    let served = Served::new(settings.clone(), primary(later()));
+    let served = RestFixture::new(settings.clone(), primary(later()));
     let (knows_old, knows_new) = (old.client(VerifyServer::Name, None), new.client(VerifyServer::Name, None));
     assert_eq!(code(&knows_old, &served, "GET", "/primary").await, Some(200));
     assert_eq!(code(&knows_new, &served, "GET", "/primary").await, None);
@@ -309,24 +320,24 @@ async fn certificates_reload_without_a_restart() {
 /// P084, P110: HTTPS headers, passwords and addresses are reloaded too.
 #[tokio::test]
 async fn passwords_and_addresses_reload_too() {
-    let served = Served::new(settings(), primary(later()));
+    let served = RestFixture::new(settings(), primary(later()));
     assert_eq!(sigterm(&served, "").0, 202);
     let moved = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let settings = Settings { listen: moved.to_string(), ..guarded() };
+    let settings = ServerSettings { listen: moved.to_string(), ..guarded() };
     served.reload.reload(&settings).unwrap();
-    let client = Client::new(&ClientSettings::default()).unwrap();
+    let client = RestClient::new(&ClientSettings::default()).unwrap();
     let url = format!("http://{moved}/sigterm");
     let answer = client.ask("POST", &url, Some(&json!({})), DEADLINE).await.unwrap();
     assert_eq!((answer.code, answer.text()), (401, "no auth header received".to_owned()));
     let authentication = settings.authentication.clone();
-    let client = Client::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
+    let client = RestClient::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
     assert_eq!(client.ask("POST", &url, Some(&json!({})), DEADLINE).await.unwrap().code, 202);
 }
 
 /// The error names the file that cannot be used, and says what to do.
 #[test]
 fn unusable_files_are_named() {
-    let authority = Authority::new();
+    let authority = RestCa::new();
     let good = authority.server(VerifyClient::None).tls.unwrap();
     let fails = |files: ServerFiles| api::tls::server(&files).err().unwrap().to_string();
     let missing = fails(ServerFiles { certfile: "/nonexistent/cert.pem".into(), ..good.clone() });
@@ -349,8 +360,8 @@ fn unusable_files_are_named() {
 /// `openssl x509 -req` writes a version 1 certificate if it gets no extensions, as in the
 /// PostgreSQL documentation.
 #[tokio::test]
-async fn a_certificate_of_the_first_version_serves_whoever_does_not_verify() {
-    let authority = Authority::new();
+async fn a_v1_certificate_works_for_clients_that_do_not_verify() {
+    let authority = RestCa::new();
     let (key, request, certificate) = (authority.path("key"), authority.path("csr"), authority.path("crt"));
     let openssl = |args: &[&str], files: &[&PathBuf]| {
         let files = files.iter().map(|file| file.as_os_str());
@@ -369,7 +380,7 @@ async fn a_certificate_of_the_first_version_serves_whoever_does_not_verify() {
     let mut settings = authority.server(VerifyClient::None);
     let tls = settings.tls.as_mut().unwrap();
     (tls.certfile, tls.keyfile) = (certificate, Some(key));
-    let served = Served::new(settings, primary(later()));
+    let served = RestFixture::new(settings, primary(later()));
     for (verify, expected) in [(VerifyServer::Nothing, Some(200)), (VerifyServer::Chain, None)] {
         let client = authority.client(verify, None);
         assert_eq!(code(&client, &served, "GET", "/primary").await, expected, "{verify:?}");
@@ -379,7 +390,7 @@ async fn a_certificate_of_the_first_version_serves_whoever_does_not_verify() {
 /// P126: a key that openssl has encrypted can be read only with its password.
 #[test]
 fn an_encrypted_key_is_read_with_its_password() {
-    let authority = Authority::new();
+    let authority = RestCa::new();
     let good = authority.server(VerifyClient::None).tls.unwrap();
     let encrypted = authority.path("encrypted.pem");
     let openssl = std::process::Command::new("openssl")

@@ -4,26 +4,26 @@
 use std::thread;
 use std::time::Duration;
 
-use api::command::{Asked, Command, HandoverRequest, Reply, RestartRequest};
-use api::server::Settings;
+use api::command::{CommandReply, HandoverRequest, PendingCommand, RestCommand, RestartRequest};
+use api::server::ServerSettings;
 use config::NodeName;
-use dcs::{Epoch, Seen};
+use dcs::{Epoch, WatchedView};
 use serde_json::{Value, json};
 
-use crate::fixture::{Served, later, primary, settings, with_config};
+use crate::fixture::{RestFixture, later, primary, settings, with_config};
 
 /// Sends one request and answers it with `reply` in place of the node.
 fn exchange(
-    served: &mut Served,
+    served: &mut RestFixture,
     method: &str,
     path: &str,
     body: &str,
-    reply: Reply,
-) -> (Command, u16, String) {
+    reply: CommandReply,
+) -> (RestCommand, u16, String) {
     let mut inbox = std::mem::replace(&mut served.asked, tokio::sync::mpsc::channel(1).1);
     let (command, code, text) = thread::scope(|scope| {
         let node = scope.spawn(|| {
-            let Asked { command, answer } = inbox.blocking_recv().unwrap();
+            let PendingCommand { command, answer } = inbox.blocking_recv().unwrap();
             answer.send(reply).unwrap();
             command
         });
@@ -34,14 +34,14 @@ fn exchange(
     (command, code, text)
 }
 
-fn passes(served: &mut Served, method: &str, path: &str, body: &str) -> Command {
-    let (command, code, text) = exchange(served, method, path, body, Reply::text(202, "noted"));
+fn passes(served: &mut RestFixture, method: &str, path: &str, body: &str) -> RestCommand {
+    let (command, code, text) = exchange(served, method, path, body, CommandReply::text(202, "noted"));
     assert_eq!((code, text.as_str()), (202, "noted"), "{method} {path} {body}");
     command
 }
 
-fn handover(leader: Option<&str>, candidate: Option<&str>, at: Option<(i64, &str)>) -> Command {
-    Command::Handover(HandoverRequest {
+fn handover(leader: Option<&str>, candidate: Option<&str>, at: Option<(i64, &str)>) -> RestCommand {
+    RestCommand::Handover(HandoverRequest {
         leader: leader.map(str::to_owned),
         candidate: candidate.map(str::to_owned),
         scheduled_at: at.map(|(time, text)| (time, text.to_owned())),
@@ -51,7 +51,7 @@ fn handover(leader: Option<&str>, candidate: Option<&str>, at: Option<(i64, &str
 /// P086, P089, P090, P091, P093.
 #[test]
 fn switchovers_and_failovers_reach_the_node() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let served = &mut served;
     for (path, body, expected) in [
         ("/switchover", json!({"leader": "a", "candidate": "b"}), handover(Some("a"), Some("b"), None)),
@@ -67,17 +67,17 @@ fn switchovers_and_failovers_reach_the_node() {
     ] {
         assert_eq!(passes(served, "POST", path, &body.to_string()), expected, "{path} {body}");
     }
-    assert_eq!(passes(served, "DELETE", "/switchover", ""), Command::CancelSwitchover);
+    assert_eq!(passes(served, "DELETE", "/switchover", ""), RestCommand::CancelSwitchover);
 }
 
 /// P095–P101, and the handover of the daemon.
 #[test]
 fn restarts_and_the_like_reach_the_node() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let served = &mut served;
     let plain = RestartRequest::default();
-    assert_eq!(passes(served, "POST", "/restart", ""), Command::Restart(plain.clone()));
-    assert_eq!(passes(served, "POST", "/restart", "{}"), Command::Restart(plain.clone()));
+    assert_eq!(passes(served, "POST", "/restart", ""), RestCommand::Restart(plain.clone()));
+    assert_eq!(passes(served, "POST", "/restart", "{}"), RestCommand::Restart(plain.clone()));
     let body =
         json!({"role": "replica", "postgres_version": "16.1", "timeout": "1.5min", "restart_pending": false});
     let filtered = RestartRequest {
@@ -87,17 +87,17 @@ fn restarts_and_the_like_reach_the_node() {
         restart_pending: true,
         ..plain.clone()
     };
-    assert_eq!(passes(served, "POST", "/restart", &body.to_string()), Command::Restart(filtered));
+    assert_eq!(passes(served, "POST", "/restart", &body.to_string()), RestCommand::Restart(filtered));
     let schedule = Some((4_070_908_800, "2099-01-01T01:00:00+01:00".to_owned()));
     let body = r#"{"schedule": "2099-01-01 01:00+01:00"}"#;
     assert_eq!(
         passes(served, "POST", "/restart", body),
-        Command::Restart(RestartRequest { schedule, ..plain })
+        RestCommand::Restart(RestartRequest { schedule, ..plain })
     );
-    assert_eq!(passes(served, "DELETE", "/restart", ""), Command::CancelRestart);
-    assert_eq!(passes(served, "POST", "/reload", ""), Command::Reload);
-    assert_eq!(passes(served, "POST", "/matriarch/handover", ""), Command::LeaveRunning);
-    let summons = Command::DetachRequest { leader: NodeName::new("b").unwrap(), epoch: Epoch(12) };
+    assert_eq!(passes(served, "DELETE", "/restart", ""), RestCommand::CancelRestart);
+    assert_eq!(passes(served, "POST", "/reload", ""), RestCommand::Reload);
+    assert_eq!(passes(served, "POST", "/matriarch/handover", ""), RestCommand::LeaveRunning);
+    let summons = RestCommand::DetachRequest { leader: NodeName::new("b").unwrap(), epoch: Epoch(12) };
     assert_eq!(passes(served, "POST", "/matriarch/summons", r#"{"name": "b", "epoch": 12}"#), summons);
     for (body, force, from_leader) in [
         ("", false, false),
@@ -106,7 +106,7 @@ fn restarts_and_the_like_reach_the_node() {
         (r#"{"from-leader": true}"#, false, true),
         (r#"{"force": "nonsense"}"#, false, false),
     ] {
-        let expected = Command::Reinitialize { force, from_leader, entry: None };
+        let expected = RestCommand::Reinitialize { force, from_leader, entry: None };
         assert_eq!(passes(served, "POST", "/reinitialize", body), expected, "{body}");
     }
 }
@@ -114,14 +114,14 @@ fn restarts_and_the_like_reach_the_node() {
 /// Requests name a quarantined data directory by its entry.
 #[test]
 fn the_quarantine_is_asked_for_by_entry() {
-    let served = &mut Served::plain();
+    let served = &mut RestFixture::plain();
     let entry = Some("20261120t1-diverged".to_owned());
-    let back = Command::Reinitialize { force: false, from_leader: false, entry: entry.clone() };
+    let back = RestCommand::Reinitialize { force: false, from_leader: false, entry: entry.clone() };
     let body = r#"{"entry": "20261120t1-diverged"}"#;
     assert_eq!(passes(served, "POST", "/reinitialize", body), back);
     assert_eq!(
         passes(served, "GET", "/quarantine/20261120t1-diverged", ""),
-        Command::Quarantine(entry.clone())
+        RestCommand::Quarantine(entry.clone())
     );
 }
 
@@ -129,36 +129,36 @@ fn the_quarantine_is_asked_for_by_entry() {
 /// unchanged.
 #[test]
 fn documents_reach_the_node_and_replies_come_back() {
-    let mut served = Served::plain();
-    let reply = Reply::json(200, json!({"ttl": 20, "loop_wait": 5}));
+    let mut served = RestFixture::plain();
+    let reply = CommandReply::json(200, json!({"ttl": 20, "loop_wait": 5}));
     let (command, code, text) = exchange(&mut served, "PATCH", "/config", r#"{"ttl": 20}"#, reply);
-    assert_eq!(command, Command::PatchConfig(json!({"ttl": 20})));
+    assert_eq!(command, RestCommand::PatchConfig(json!({"ttl": 20})));
     assert_eq!((code, text.as_str()), (200, r#"{"loop_wait": 5, "ttl": 20}"#));
     let (command, code, page) =
-        exchange(&mut served, "PUT", "/config", r#"{"ttl": 20}"#, Reply::text(409, ""));
-    assert_eq!(command, Command::PutConfig(json!({"ttl": 20})));
+        exchange(&mut served, "PUT", "/config", r#"{"ttl": 20}"#, CommandReply::text(409, ""));
+    assert_eq!(command, RestCommand::PutConfig(json!({"ttl": 20})));
     assert_eq!(code, 409);
     assert!(page.contains("Request conflict"), "{page}");
     let view = with_config(json!({"failsafe_mode": true}));
-    served.seen.send_replace(Seen { view: Some(view.into()), ..Seen::default() });
-    let reply = Reply { lsn: Some(dcs::Lsn(17)), ..Reply::text(200, "Accepted") };
+    served.seen.send_replace(WatchedView { view: Some(view.into()), ..WatchedView::default() });
+    let reply = CommandReply { lsn: Some(dcs::Lsn(17)), ..CommandReply::text(200, "Accepted") };
     let (command, _, text) = exchange(&mut served, "POST", "/failsafe", r#"{"name": "a"}"#, reply);
-    assert_eq!((command, text.as_str()), (Command::Failsafe(json!({"name": "a"})), "Accepted"));
+    assert_eq!((command, text.as_str()), (RestCommand::Failsafe(json!({"name": "a"})), "Accepted"));
 }
 
 /// P102: the position is sent in a header, and so is the data that only matriarch uses.
 #[test]
 fn failsafe_answers_carry_the_position_and_the_promise() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let view = with_config(json!({"failsafe_mode": true}));
-    served.seen.send_replace(Seen { view: Some(view.into()), ..Seen::default() });
+    served.seen.send_replace(WatchedView { view: Some(view.into()), ..WatchedView::default() });
     let mut inbox = std::mem::replace(&mut served.asked, tokio::sync::mpsc::channel(1).1);
     let node = thread::spawn(move || {
         let asked = inbox.blocking_recv().unwrap();
         let promise = Some("7 5 10000".to_owned());
         asked
             .answer
-            .send(Reply { lsn: Some(dcs::Lsn(17)), promise, ..Reply::text(200, "Accepted") })
+            .send(CommandReply { lsn: Some(dcs::Lsn(17)), promise, ..CommandReply::text(200, "Accepted") })
             .unwrap();
     });
     let (code, head, _) = served.call("POST", "/failsafe", "", r#"{"name": "a"}"#);
@@ -169,7 +169,7 @@ fn failsafe_answers_carry_the_position_and_the_promise() {
     }
 }
 
-fn refusals(served: &mut Served, path: &str, expected: &[(Value, u16, &str)]) {
+fn refusals(served: &mut RestFixture, path: &str, expected: &[(Value, u16, &str)]) {
     for (body, code, text) in expected {
         let answer = served.post(path, &body.to_string());
         assert_eq!((answer.0, answer.1.as_str()), (*code, *text), "{path} {body}");
@@ -180,7 +180,7 @@ fn refusals(served: &mut Served, path: &str, expected: &[(Value, u16, &str)]) {
 /// P087, P089, P091: every argument error of a switchover or failover, in Patroni's order.
 #[test]
 fn wrong_arguments_of_a_switchover_are_refused_in_patronis_words() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let past = "2001-01-01T00:00:00Z";
     let unparsable =
         "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601";
@@ -215,7 +215,8 @@ fn wrong_arguments_of_a_switchover_are_refused_in_patronis_words() {
             (json!({"leader": "b", "candidate": "b"}), 400, "Switchover target and source are the same"),
         ],
     );
-    let paused = Seen { view: Some(with_config(json!({"pause": true})).into()), ..Seen::default() };
+    let paused =
+        WatchedView { view: Some(with_config(json!({"pause": true})).into()), ..WatchedView::default() };
     served.seen.send_replace(paused);
     refusals(
         &mut served,
@@ -243,7 +244,7 @@ fn wrong_arguments_of_a_switchover_are_refused_in_patronis_words() {
 /// P096, P097, P098: every argument error of a restart.
 #[test]
 fn wrong_arguments_of_a_restart_are_refused_in_patronis_words() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let role = "PostgreSQL role should be either primary, standby_leader, or replica";
     let timeout = "Timeout should be a positive number of seconds";
     refusals(
@@ -294,7 +295,7 @@ fn versions_are_numbered_as_postgres_numbers_them() {
 /// P105: these requests are accepted and have no effect.
 #[test]
 fn sigterm_and_sharding_events_are_accepted_and_ignored() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     assert_eq!(served.post("/sigterm", "{}"), (202, "shutdown scheduled".to_owned()));
     assert_eq!(served.post("/citus", r#"{"type": "x"}"#), (200, "OK".to_owned()));
     assert_eq!(served.post("/mpp", r#"{"type": "x"}"#), (200, "OK".to_owned()));
@@ -305,7 +306,7 @@ fn sigterm_and_sharding_events_are_accepted_and_ignored() {
 /// If the node ends without an answer, or accepts no requests, the caller gets an error.
 #[test]
 fn a_node_that_cannot_answer_is_reported() {
-    let mut served = Served::new(Settings { ..settings() }, primary(later()));
+    let mut served = RestFixture::new(ServerSettings { ..settings() }, primary(later()));
     let mut inbox = std::mem::replace(&mut served.asked, tokio::sync::mpsc::channel(1).1);
     let node = thread::spawn(move || drop(inbox.blocking_recv()));
     let (code, text) = served.post("/reload", "{}");
@@ -320,14 +321,14 @@ fn a_node_that_cannot_answer_is_reported() {
 /// P113: the connection stays open until the node has decided.
 #[test]
 fn a_switchover_keeps_its_caller_waiting_and_others_are_served() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let mut inbox = std::mem::replace(&mut served.asked, tokio::sync::mpsc::channel(1).1);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| served.post("/switchover", r#"{"leader": "a", "candidate": "b"}"#));
         let asked = inbox.blocking_recv().unwrap();
         assert_eq!(served.get("/primary").0, 200, "health checks go on");
         assert!(!waiting.is_finished());
-        asked.answer.send(Reply::text(200, "Successfully switched over to \"b\"")).unwrap();
+        asked.answer.send(CommandReply::text(200, "Successfully switched over to \"b\"")).unwrap();
         assert_eq!(waiting.join().unwrap(), (200, "Successfully switched over to \"b\"".to_owned()));
     });
 }

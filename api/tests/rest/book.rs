@@ -6,7 +6,7 @@ use api::routes::{self, Endpoint};
 use http::Method;
 use serde_json::Value;
 
-use crate::fixture::Served;
+use crate::fixture::RestFixture;
 
 /// Checks the page. If MATRIARCH_BLESS is set, it is written again.
 #[test]
@@ -27,7 +27,7 @@ fn the_reference_page_is_up_to_date() {
 
 #[test]
 fn openapi_describes_every_route() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let (code, _, body) = served.get("/openapi.json");
     assert_eq!(code, 200);
     let document: Value = serde_json::from_str(&body).unwrap();

@@ -5,78 +5,82 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::client::{Client, ClientSettings};
-use api::command::{Asked, Reply};
+use api::client::{ClientSettings, RestClient};
+use api::command::{CommandReply, PendingCommand};
 use api::routes::{ROUTES, Route};
-use api::server::Settings;
+use api::server::ServerSettings;
 use api::tls::VerifyServer;
-use config::{Right, Secret, User, VerifyClient};
-use dcs::{ClusterView, Member, Seen};
+use config::{RestUser, Secret, UserRight, VerifyClient};
+use dcs::{ClusterView, Member, WatchedView};
 use serde_json::{Value, json};
 
-use crate::access::{Authority, guarded};
-use crate::fixture::{Served, later, name, primary, settings, view};
+use crate::access::{RestCa, guarded};
+use crate::fixture::{RestFixture, later, name, primary, settings, view};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A kind of caller, with its server and its client.
-struct Caller {
+struct TestCaller {
     says: &'static str,
-    served: Served,
-    client: Client,
+    served: RestFixture,
+    client: RestClient,
 }
 
-fn user(name: &str, right: Right) -> User {
+fn user(name: &str, right: UserRight) -> RestUser {
     let password = Some(api::identity::hash("pw").unwrap());
-    User { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
+    RestUser { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
 }
 
-fn closed() -> Settings {
-    Settings { without_login: false, ..settings() }
+fn closed() -> ServerSettings {
+    ServerSettings { without_login: false, ..settings() }
 }
 
 /// Starts a server with these settings. The members of its cluster share a secret.
-fn served(settings: Settings, change: impl Fn(&mut ClusterView)) -> Served {
-    let mut served = Served::new(settings, primary(later()));
+fn served(settings: ServerSettings, change: impl Fn(&mut ClusterView)) -> RestFixture {
+    let mut served = RestFixture::new(settings, primary(later()));
     let mut view = ClusterView { secret: Some(Secret::new("of the members".to_owned())), ..view() };
     // A text where a section belongs must not hide the commands that replace it.
     let config = view.config.as_mut().unwrap();
     config.value["postgresql"]["parameters_primary"] = json!("");
     change(&mut view);
-    served.seen.send_replace(Seen { view: Some(Arc::new(view)), ..Seen::default() });
+    served.seen.send_replace(WatchedView { view: Some(Arc::new(view)), ..WatchedView::default() });
     // The node accepts every request.
     let (_, nobody) = tokio::sync::mpsc::channel(1);
     let mut asked = std::mem::replace(&mut served.asked, nobody);
     std::thread::spawn(move || {
-        while let Some(Asked { answer, .. }) = asked.blocking_recv() {
-            let _ = answer.send(Reply::text(200, "done"));
+        while let Some(PendingCommand { answer, .. }) = asked.blocking_recv() {
+            let _ = answer.send(CommandReply::text(200, "done"));
         }
     });
     served
 }
 
-fn client(login: Option<(&str, &str)>, secret: Option<&str>) -> Client {
+fn client(login: Option<(&str, &str)>, secret: Option<&str>) -> RestClient {
     let authentication = login.map(|(user, password)| (user.to_owned(), Secret::new(password.to_owned())));
-    let client = Client::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
+    let client = RestClient::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
     if let Some(secret) = secret {
         client.show_secret(&Secret::new(secret.to_owned()));
     }
     client
 }
 
-fn callers() -> Vec<Caller> {
+fn callers() -> Vec<TestCaller> {
     let as_it_is = |_: &mut ClusterView| {};
     let patroni = |view: &mut ClusterView| {
         let member = Member { version: Some("4.1.5".to_owned()), ..Member::default() };
         view.members.insert(name("old"), member);
     };
-    let users = vec![user("eve", Right::Read), user("alice", Right::Operate), user("bob", Right::Approve)];
-    let with_users = || Settings { users: users.clone(), without_login: false, ..guarded() };
-    let authority = Authority::new();
+    let users = vec![
+        user("eve", UserRight::Read),
+        user("alice", UserRight::Operate),
+        user("bob", UserRight::Approve),
+    ];
+    let with_users = || ServerSettings { users: users.clone(), without_login: false, ..guarded() };
+    let authority = RestCa::new();
     let webshop = authority.sign("webshop.pem", "webshop");
-    let tls = |mode| Settings { without_login: false, ..authority.server(mode) };
+    let tls = |mode| ServerSettings { without_login: false, ..authority.server(mode) };
     let (by, none) = (client, || client(None, None));
-    let caller = |says, served, client| Caller { says, served, client };
+    let caller = |says, served, client| TestCaller { says, served, client };
     vec![
         caller("anonymous, no login is configured", served(closed(), as_it_is), none()),
         caller("anonymous, while a member runs Patroni", served(closed(), patroni), none()),
@@ -126,7 +130,7 @@ fn callers() -> Vec<Caller> {
         ),
         caller(
             "the same certificate, where `matriarch.users` has users",
-            served(Settings { users: users.clone(), ..tls(VerifyClient::Optional) }, as_it_is),
+            served(ServerSettings { users: users.clone(), ..tls(VerifyClient::Optional) }, as_it_is),
             authority.client(VerifyServer::Name, Some(webshop)),
         ),
     ]
@@ -140,7 +144,7 @@ fn kind(route: &Route, body: &Value) -> usize {
     if route.method == http::Method::GET { 0 } else { 1 + usize::from(sets) }
 }
 
-async fn is_let_in(caller: &Caller, route: &Route, body: &Value) -> bool {
+async fn is_let_in(caller: &TestCaller, route: &Route, body: &Value) -> bool {
     let scheme = if caller.says.contains("certificate") { "https" } else { "http" };
     let url = format!("{scheme}://{}{}", caller.served.address, route.path);
     let body = (route.method != http::Method::GET).then_some(body);
@@ -211,8 +215,8 @@ fn pages_of_other_sites_change_nothing() {
 /// A user who also sends the secret of the members keeps the rights of that user.
 #[tokio::test]
 async fn a_user_with_the_secret_is_still_the_user() {
-    let users = vec![user("eve", Right::Read)];
-    let served = served(Settings { users, ..guarded() }, |_| {});
+    let users = vec![user("eve", UserRight::Read)];
+    let served = served(ServerSettings { users, ..guarded() }, |_| {});
     let url = format!("http://{}/sigterm", served.address);
     for (login, code) in [(("eve", "pw"), 403), (("eve", "wrong"), 401), (("old", "password"), 202)] {
         let client = client(Some(login), Some("of the members"));
@@ -225,7 +229,8 @@ async fn a_user_with_the_secret_is_still_the_user() {
 /// the queue.
 #[test]
 fn names_cannot_be_guessed_by_time() {
-    let served = served(Settings { users: vec![user("alice", Right::Operate)], ..guarded() }, |_| {});
+    let served =
+        served(ServerSettings { users: vec![user("alice", UserRight::Operate)], ..guarded() }, |_| {});
     let time = |login: &str| {
         let begun = dcs::Moment::now();
         assert_eq!(
@@ -249,8 +254,8 @@ fn names_cannot_be_guessed_by_time() {
 /// Without a shared login, an unknown name is answered like a wrong password.
 #[test]
 fn names_cannot_be_guessed_by_the_answer() {
-    let users = vec![user("alice", Right::Operate)];
-    let served = served(Settings { users, ..closed() }, |_| {});
+    let users = vec![user("alice", UserRight::Operate)];
+    let served = served(ServerSettings { users, ..closed() }, |_| {});
     // alice:x and mallory:x
     for login in ["YWxpY2U6eA==", "bWFsbG9yeTp4"] {
         let found = served.call("POST", "/sigterm", &format!("Authorization: Basic {login}\r\n"), "{}");

@@ -7,26 +7,26 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use api::client::{AskError, Client, ClientSettings};
+use api::client::{CallError, ClientSettings, RestClient};
 use api::peer::PeerAnswer;
-use api::server::{Inputs, Server};
+use api::server::{RestServer, ServerInputs};
 use config::Secret;
-use dcs::{Lsn, Moment, Seen};
+use dcs::{Lsn, Moment, WatchedView};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::fixture::{Served, later, primary, replica, settings};
+use crate::fixture::{RestFixture, later, primary, replica, settings};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-fn client() -> Client {
-    Client::new(&ClientSettings::default()).unwrap()
+fn client() -> RestClient {
+    RestClient::new(&ClientSettings::default()).unwrap()
 }
 
 /// The data for an election can be read from the answer of `/patroni`.
 #[tokio::test]
 async fn peers_read_what_a_node_says() {
-    let served = Served::new(settings(), replica(later()));
+    let served = RestFixture::new(settings(), replica(later()));
     let url = format!("http://{}/patroni", served.address);
     let answer = client().ask("GET", &url, None, DEADLINE).await.unwrap();
     let peer = PeerAnswer::read(&answer.json().unwrap()).unwrap();
@@ -85,19 +85,19 @@ async fn failures_name_the_url_and_the_cause() {
     };
     let error = ask(format!("http://{free}/patroni"), DEADLINE).await;
     assert!(
-        matches!(error, AskError::Connect { .. }) && error.to_string().contains(&free.to_string()),
+        matches!(error, CallError::Connect { .. }) && error.to_string().contains(&free.to_string()),
         "{error}"
     );
-    assert!(matches!(ask("nonsense".to_owned(), DEADLINE).await, AskError::Url(_)));
-    assert!(matches!(ask("ftp://127.0.0.1/".to_owned(), DEADLINE).await, AskError::Url(_)));
+    assert!(matches!(ask("nonsense".to_owned(), DEADLINE).await, CallError::Url(_)));
+    assert!(matches!(ask("ftp://127.0.0.1/".to_owned(), DEADLINE).await, CallError::Url(_)));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let error = ask(format!("http://{}/", silent.local_addr().unwrap()), Duration::from_millis(50)).await;
-    assert!(matches!(error, AskError::Deadline { .. }), "{error}");
+    assert!(matches!(error, CallError::Deadline { .. }), "{error}");
     let rude = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = rude.local_addr().unwrap();
     let other = thread::spawn(move || rude.accept().unwrap().0.write_all(b"nonsense\r\n\r\n").unwrap());
     let error = ask(format!("http://{address}/"), DEADLINE).await;
-    assert!(matches!(error, AskError::Exchange { .. }), "{error}");
+    assert!(matches!(error, CallError::Exchange { .. }), "{error}");
     other.join().unwrap();
 }
 
@@ -105,26 +105,33 @@ async fn failures_name_the_url_and_the_cause() {
 #[tokio::test]
 async fn the_password_travels_but_is_never_printed() {
     let login = Some(("admin".to_owned(), Secret::new("hunter2".to_owned())));
-    let served =
-        Served::new(api::server::Settings { authentication: login.clone(), ..settings() }, primary(later()));
+    let served = RestFixture::new(
+        api::server::ServerSettings { authentication: login.clone(), ..settings() },
+        primary(later()),
+    );
     let settings = ClientSettings { authentication: login, ..ClientSettings::default() };
     assert!(!format!("{settings:?}").contains("hunter2"));
-    let client = Client::new(&settings).unwrap();
+    let client = RestClient::new(&settings).unwrap();
     let url = format!("http://{}/sigterm", served.address);
     assert_eq!(client.ask("POST", &url, Some(&json!({})), DEADLINE).await.unwrap().code, 202);
 }
 
 /// `/patroni` returns current positions: the server asks the node to read them and waits.
 #[tokio::test]
-async fn patroni_is_answered_after_a_fresh_look() {
+async fn patroni_is_answered_after_a_new_status_query() {
     let old = Moment(Moment::now().0.saturating_sub(5_000_000_000));
     let (status, watched) = watch::channel(Arc::new(replica(old)));
-    let (_seen, seen) = watch::channel(Seen::default());
+    let (_seen, seen) = watch::channel(WatchedView::default());
     let (node, _asked) = mpsc::channel(1);
     let look = Arc::new(Notify::new());
-    let inputs =
-        Inputs { status: watched, seen, node, look: Some(look.clone()), recollection: Default::default() };
-    let server = Server::bind(&settings(), inputs).unwrap();
+    let inputs = ServerInputs {
+        status: watched,
+        seen,
+        node,
+        look: Some(look.clone()),
+        recollection: Default::default(),
+    };
+    let server = RestServer::bind(&settings(), inputs).unwrap();
     let url = format!("http://{}/patroni", server.address().unwrap());
     let (stop, stopped) = watch::channel(false);
     let thread = server.start(stopped).unwrap();
@@ -132,7 +139,7 @@ async fn patroni_is_answered_after_a_fresh_look() {
     let (answer, ()) = tokio::join!(client.ask("GET", &url, None, DEADLINE), async {
         look.notified().await;
         let mut fresh = replica(Moment::now());
-        fresh.role = api::status::Role::Demoted;
+        fresh.role = api::status::PostgresRole::Demoted;
         status.send_replace(Arc::new(fresh));
     });
     assert_eq!(answer.unwrap().json().unwrap()["role"], "demoted");
@@ -142,21 +149,21 @@ async fn patroni_is_answered_after_a_fresh_look() {
 
 /// An idle primary checks Postgres every few seconds. A request in between starts the next check.
 #[tokio::test]
-async fn an_old_claim_to_take_writes_is_looked_at_anew() {
+async fn an_old_primary_status_is_checked_again() {
     let ago = |millis: u64| Moment(Moment::now().0.saturating_sub(millis * 1_000_000));
     for path in ["/primary", "/api/role", "/metrics"] {
         let (status, watched) = watch::channel(Arc::new(primary(ago(900))));
-        let (_seen, seen) = watch::channel(Seen::default());
+        let (_seen, seen) = watch::channel(WatchedView::default());
         let (node, _asked) = mpsc::channel(1);
         let look = Arc::new(Notify::new());
-        let inputs = Inputs {
+        let inputs = ServerInputs {
             status: watched,
             seen,
             node,
             look: Some(look.clone()),
             recollection: Default::default(),
         };
-        let server = Server::bind(&settings(), inputs).unwrap();
+        let server = RestServer::bind(&settings(), inputs).unwrap();
         let url = format!("http://{}{path}", server.address().unwrap());
         let (stop, stopped) = watch::channel(false);
         let thread = server.start(stopped).unwrap();
@@ -187,16 +194,16 @@ async fn an_old_claim_to_take_writes_is_looked_at_anew() {
 async fn a_busy_node_answers_with_what_it_has() {
     let old = Moment(Moment::now().0.saturating_sub(5_000_000_000));
     let (_status, watched) = watch::channel(Arc::new(replica(old)));
-    let (_seen, seen) = watch::channel(Seen::default());
+    let (_seen, seen) = watch::channel(WatchedView::default());
     let (node, _asked) = mpsc::channel(1);
-    let inputs = Inputs {
+    let inputs = ServerInputs {
         status: watched,
         seen,
         node,
         look: Some(Arc::new(Notify::new())),
         recollection: Default::default(),
     };
-    let server = Server::bind(&settings(), inputs).unwrap();
+    let server = RestServer::bind(&settings(), inputs).unwrap();
     let url = format!("http://{}/patroni", server.address().unwrap());
     let (stop, stopped) = watch::channel(false);
     let thread = server.start(stopped).unwrap();
@@ -252,7 +259,7 @@ print(cluster.get_cluster_state()['ttl'], cluster.get_primary()['host'], cluster
 
 #[test]
 fn a_monitoring_client_written_for_patroni_works() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let url = format!("http://{}", served.address);
     let output = Command::new("python3").args(["-c", MONITOR, &url]).output();
     let output = output.expect("this test needs Python: apt-get install python3");
@@ -265,10 +272,10 @@ fn a_monitoring_client_written_for_patroni_works() {
 #[tokio::test]
 async fn a_changed_password_is_sent_by_every_clone() {
     let login = |password: &str| Some(("admin".to_owned(), Secret::new(password.to_owned())));
-    let server = api::server::Settings { authentication: login("new"), ..settings() };
-    let served = Served::new(server, primary(later()));
+    let server = api::server::ServerSettings { authentication: login("new"), ..settings() };
+    let served = RestFixture::new(server, primary(later()));
     let with = |password| ClientSettings { authentication: login(password), ..ClientSettings::default() };
-    let client = Client::new(&with("old")).unwrap();
+    let client = RestClient::new(&with("old")).unwrap();
     let clone = client.clone();
     let url = format!("http://{}/sigterm", served.address);
     assert_eq!(clone.ask("POST", &url, Some(&json!({})), DEADLINE).await.unwrap().code, 401);

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::backups::Backups;
+use api::backups::BackupCatalog;
 use api::statistics::Statistics;
-use api::status::{Guard, HeldLease, Kill, NodeStatus, PostgresState, Retrying, Role};
+use api::status::{FencerKill, FencerStatus, LeaseStatus, NodeStatus, PostgresRole, PostgresState, Retrying};
 use api::{documents, metrics};
 use dcs::{ClusterView, Failover, HistoryRow, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ fn a_dead_postgres_leaves_no_position() {
         as_patroni(&documents::patroni(&dead, NOW)),
         r#"{"state": "unknown", "role": "primary", "dcs_last_seen": 1795158110, "database_system_identifier": "7710145069470500063", "patroni": {"version": "4.1.5", "scope": "batman", "name": "node1"}}"#
     );
-    let stopped = NodeStatus { state: PostgresState::Stopped, role: Role::Demoted, ..dead };
+    let stopped = NodeStatus { state: PostgresState::Stopped, role: PostgresRole::Demoted, ..dead };
     assert!(documents::patroni(&stopped, NOW).starts_with(r#"{"state": "stopped", "role": "demoted", "dcs"#));
 }
 
@@ -232,7 +232,7 @@ fn named(file: &str) -> Vec<String> {
 #[test]
 fn dashboard_and_alerts_name_metrics_that_exist() {
     let read = Arc::new(Statistics { connections_max: 1, ..Statistics::default() });
-    let backups = Arc::new(Backups { read_at: Some(1), ..Backups::default() });
+    let backups = Arc::new(BackupCatalog { read_at: Some(1), ..BackupCatalog::default() });
     let leader = metrics::page(&NodeStatus { backups, statistics: read, ..primary(NOW) }, None, 0, NOW);
     let pages = leader + &metrics::page(&replica(NOW), None, 0, NOW);
     for file in ["grafana/matriarch.json", "prometheus/alerts.yml"] {
@@ -274,14 +274,18 @@ fn metrics_carry_the_statuss_values() {
     ] {
         assert_eq!(value(&page, name), expected, "{name}");
     }
-    let last =
-        Kill { at: 1_795_158_000, processes: 9, signalled: Duration::from_millis(3), ..Kill::default() };
-    let guard = Guard {
+    let last = FencerKill {
+        at: 1_795_158_000,
+        processes: 9,
+        signalled: Duration::from_millis(3),
+        ..FencerKill::default()
+    };
+    let guard = FencerStatus {
         running: true,
         woke: Duration::from_micros(70),
         kills: 1,
         last: Some(last),
-        ..Guard::default()
+        ..FencerStatus::default()
     };
     let fenced = NodeStatus { guard, ..primary(NOW) };
     let page = metrics::page(&fenced, None, 0, NOW);
@@ -314,7 +318,7 @@ fn metrics_carry_the_statuss_values() {
             "0",
             "a silent one acknowledges nothing"
         );
-        assert_eq!(count(&NodeStatus { role: Role::StandbyLeader, ..named }), "0");
+        assert_eq!(count(&NodeStatus { role: PostgresRole::StandbyLeader, ..named }), "0");
     }
 }
 
@@ -333,7 +337,7 @@ fn the_role_document_says_what_postgres_is() {
     assert_eq!(role(&replica(NOW))["role"], "replica");
     assert_eq!(role(&NodeStatus { server: None, ..replica(NOW) })["role"], "unknown");
     assert_eq!(role(&NodeStatus { writable: false, ..primary(NOW) })["role"], "unknown");
-    let lapsed = HeldLease { until: NOW, ..primary(NOW).lease.unwrap() };
+    let lapsed = LeaseStatus { until: NOW, ..primary(NOW).lease.unwrap() };
     assert_eq!(role(&NodeStatus { lease: Some(lapsed), ..primary(NOW) })["leader"], false);
 }
 

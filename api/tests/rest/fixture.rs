@@ -6,12 +6,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::command::Asked;
-use api::recording::Recollection;
-use api::server::{Inputs, Reload, Server, Settings};
-use api::status::{HeldLease, NodeStatus, Position, PostgresState, Role, Sender, Server as Postgres};
+use api::command::PendingCommand;
+use api::recording::RecentDecisions;
+use api::server::{RestServer, ServerInputs, ServerReload, ServerSettings};
+use api::status::{
+    LeaseStatus, NodeStatus, PostgresRole, PostgresState, ReplicationRow, ServerInfo, WalPosition,
+};
 use config::NodeName;
-use dcs::{ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, Seen, SystemId, Timeline, Versioned};
+use dcs::{
+    ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, SystemId, Timeline, Versioned, WatchedView,
+};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
@@ -23,17 +27,17 @@ pub fn primary(now: Moment) -> NodeStatus {
     NodeStatus {
         looked: now,
         state: PostgresState::Running,
-        role: Role::Primary,
+        role: PostgresRole::Primary,
         writable: true,
-        lease: Some(HeldLease { epoch: Epoch(7), until: now + Duration::from_secs(20) }),
-        server: Some(Postgres {
+        lease: Some(LeaseStatus { epoch: Epoch(7), until: now + Duration::from_secs(20) }),
+        server: Some(ServerInfo {
             started: "2026-11-20 07:00:39.805522+00:00".to_owned(),
             started_epoch: 1_795_158_039.805_522,
             version: 150_020,
             timeline: Some(Timeline(1)),
-            position: Position::Primary(Lsn(50_331_744)),
+            position: WalPosition::Primary(Lsn(50_331_744)),
             replication_state: None,
-            senders: vec![Sender {
+            senders: vec![ReplicationRow {
                 usename: "replicator".to_owned(),
                 application_name: "node2".to_owned(),
                 client_addr: Some("127.0.0.1".to_owned()),
@@ -53,16 +57,16 @@ pub fn primary(now: Moment) -> NodeStatus {
 
 pub fn replica(now: Moment) -> NodeStatus {
     let mut status = NodeStatus {
-        role: Role::Replica,
+        role: PostgresRole::Replica,
         writable: false,
         lease: None,
         name: name("node2"),
-        server: Some(Postgres {
+        server: Some(ServerInfo {
             started: "2026-11-20 07:01:12.537473+00:00".to_owned(),
             started_epoch: 1_795_158_072.537_473,
             version: 150_020,
             timeline: Some(Timeline(1)),
-            position: Position::Standby {
+            position: WalPosition::Standby {
                 received: Some(Lsn(50_331_744)),
                 replayed: Some(Lsn(50_331_744)),
                 replayed_at: None,
@@ -81,7 +85,7 @@ pub fn replica(now: Moment) -> NodeStatus {
 /// The replica, with a replay lag of `bytes`.
 pub fn behind(now: Moment, bytes: u64) -> NodeStatus {
     let mut status = replica(now);
-    if let Some(Postgres { position: Position::Standby { replayed, .. }, .. }) = &mut status.server {
+    if let Some(ServerInfo { position: WalPosition::Standby { replayed, .. }, .. }) = &mut status.server {
         *replayed = Some(Lsn(50_331_744 - bytes));
     }
     status
@@ -89,7 +93,7 @@ pub fn behind(now: Moment, bytes: u64) -> NodeStatus {
 
 pub fn standby_leader(now: Moment) -> NodeStatus {
     let lease = primary(now).lease;
-    NodeStatus { role: Role::StandbyLeader, lease, standby_cluster: true, ..replica(now) }
+    NodeStatus { role: PostgresRole::StandbyLeader, lease, standby_cluster: true, ..replica(now) }
 }
 
 /// The cluster as in the captured answer of `/cluster`.
@@ -121,7 +125,7 @@ pub fn view() -> ClusterView {
     ClusterView {
         members: BTreeMap::from([(name("node1"), node1), (name("node2"), node2)]),
         leader: Some(Leader { name: name("node1"), epoch: Epoch(7), revision: Revision(7), lease: 1 }),
-        status: dcs::Status { optime: lsn, ..dcs::Status::default() },
+        status: dcs::StatusRecord { optime: lsn, ..dcs::StatusRecord::default() },
         config: Some(Versioned { value: json!({"ttl": 30, "loop_wait": 10}), revision: Revision(3) }),
         history: Some(Vec::new()),
         ..ClusterView::default()
@@ -133,28 +137,29 @@ pub fn with_config(value: Value) -> ClusterView {
 }
 
 /// A REST server on its own port, with the other ends of its channels. Its thread ends with it.
-pub struct Served {
+pub struct RestFixture {
     pub address: SocketAddr,
     pub status: watch::Sender<Arc<NodeStatus>>,
-    pub seen: watch::Sender<Seen>,
-    pub asked: mpsc::Receiver<Asked>,
-    pub reload: Reload,
-    pub recollection: Recollection,
+    pub seen: watch::Sender<WatchedView>,
+    pub asked: mpsc::Receiver<PendingCommand>,
+    pub reload: ServerReload,
+    pub recollection: RecentDecisions,
     stop: watch::Sender<bool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Served {
+impl RestFixture {
     #[allow(clippy::needless_pass_by_value, reason = "callers build settings in place")]
-    pub fn new(settings: Settings, status: NodeStatus) -> Self {
+    pub fn new(settings: ServerSettings, status: NodeStatus) -> Self {
         let view = Some(Arc::new(view()));
         let (status, status_out) = watch::channel(Arc::new(status));
-        let (seen, seen_out) = watch::channel(Seen { view, ..Seen::default() });
+        let (seen, seen_out) = watch::channel(WatchedView { view, ..WatchedView::default() });
         let (node, asked) = mpsc::channel(8);
-        let recollection = Recollection::default();
+        let recollection = RecentDecisions::default();
         let told = recollection.clone();
-        let inputs = Inputs { status: status_out, seen: seen_out, node, look: None, recollection: told };
-        let server = Server::bind(&settings, inputs).unwrap();
+        let inputs =
+            ServerInputs { status: status_out, seen: seen_out, node, look: None, recollection: told };
+        let server = RestServer::bind(&settings, inputs).unwrap();
         let (stop, stopped) = watch::channel(false);
         Self {
             address: server.address().unwrap(),
@@ -215,7 +220,7 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for RestFixture {
     fn drop(&mut self) {
         self.stop();
     }
@@ -232,6 +237,6 @@ pub fn later() -> Moment {
     Moment::now() + Duration::from_secs(3600)
 }
 
-pub fn settings() -> Settings {
-    Settings { listen: "127.0.0.1:0".to_owned(), without_login: true, ..Settings::default() }
+pub fn settings() -> ServerSettings {
+    ServerSettings { listen: "127.0.0.1:0".to_owned(), without_login: true, ..ServerSettings::default() }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use api::health::{check, liveness, readiness};
-use api::status::{NodeStatus, PostgresState, Role};
+use api::status::{NodeStatus, PostgresRole, PostgresState};
 use dcs::Moment;
 use serde_json::json;
 
@@ -193,7 +193,7 @@ fn in_pause_without_the_store_the_role_decides() {
 fn a_primary_that_cannot_take_writes_is_not_announced() {
     let crashed = NodeStatus { writable: false, server: None, state: PostgresState::Crashed, ..primary(NOW) };
     all(&crashed, &[("/primary", 503), ("/", 503), ("/read-write", 503), ("/leader", 200), ("/health", 503)]);
-    let promoting = NodeStatus { writable: false, role: Role::Promoted, ..primary(NOW) };
+    let promoting = NodeStatus { writable: false, role: PostgresRole::Promoted, ..primary(NOW) };
     all(&promoting, &[("/primary", 503), ("/leader", 200)]);
     let stale = NodeStatus { looked: NOW - Duration::from_millis(5001), ..primary(NOW) };
     all(&stale, &[("/primary", 503), ("/read-only", 503)]);
@@ -203,7 +203,7 @@ fn a_primary_that_cannot_take_writes_is_not_announced() {
 
 /// P050, P051: after the deadline of its lease, a node is not reported as leader or primary.
 #[test]
-fn the_leases_deadline_ends_it() {
+fn the_primary_check_fails_at_the_lease_deadline() {
     let mut status = primary(NOW);
     status.lease.as_mut().unwrap().until = NOW + Duration::from_nanos(1);
     all(&status, &[("/primary", 200), ("/leader", 200)]);
@@ -259,7 +259,7 @@ fn readiness_needs_streaming_and_little_lag() {
     let mut blind = NodeStatus { store_seen: None, optime: None, ..replica(NOW) };
     all(&blind, &[("/readiness", 200)]);
     if let Some(server) = &mut blind.server
-        && let api::status::Position::Standby { upstream, .. } = &mut server.position
+        && let api::status::WalPosition::Standby { upstream, .. } = &mut server.position
     {
         *upstream = None;
     }

@@ -6,18 +6,18 @@ use std::sync::{Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::access::guarded;
-use crate::fixture::{Served, later, primary};
+use crate::fixture::{RestFixture, later, primary};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The log of all tests of this program, because the server logs in its own thread.
 #[derive(Default)]
-struct Log {
+struct CapturedLog {
     text: Mutex<Vec<u8>>,
     changed: Condvar,
 }
 
-impl Write for &Log {
+impl Write for &CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.text.lock().unwrap().extend_from_slice(bytes);
         self.changed.notify_all();
@@ -29,11 +29,11 @@ impl Write for &Log {
     }
 }
 
-impl Log {
+impl CapturedLog {
     fn start() -> &'static Self {
-        static LOG: OnceLock<Log> = OnceLock::new();
+        static LOG: OnceLock<CapturedLog> = OnceLock::new();
         static STARTED: OnceLock<()> = OnceLock::new();
-        let log = LOG.get_or_init(Log::default);
+        let log = LOG.get_or_init(CapturedLog::default);
         STARTED.get_or_init(|| tracing_subscriber::fmt().with_ansi(false).with_writer(move || log).init());
         log
     }
@@ -49,8 +49,8 @@ impl Log {
 /// The node makes the change, even if the client does not wait for the answer.
 #[test]
 fn a_client_that_leaves_early_is_named() {
-    let log = Log::start();
-    let mut served = Served::new(guarded(), primary(later()));
+    let log = CapturedLog::start();
+    let mut served = RestFixture::new(guarded(), primary(later()));
     let mut client = TcpStream::connect(served.address).unwrap();
     let body = "{\"left_early\": 1}";
     write!(
@@ -68,8 +68,8 @@ fn a_client_that_leaves_early_is_named() {
 
 #[test]
 fn refused_calls_are_in_the_log() {
-    let log = Log::start();
-    let served = Served::new(guarded(), primary(later()));
+    let log = CapturedLog::start();
+    let served = RestFixture::new(guarded(), primary(later()));
     assert_eq!(served.get("/quarantine/of-a-stranger").0, 401);
     log.wait_for(
         "a REST call was refused: no auth header received. It was GET /quarantine/of-a-stranger from 127.0.0.1",

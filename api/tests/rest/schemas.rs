@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use api::backups::{Backups, Copy, Entry, Running, Verified};
-use api::status::{Guard, Kill, NodeStatus, Position, Retrying};
+use api::backups::{BackupCatalog, BackupEntry, BackupVerification, RestoredCopy, RunningBackupWork};
+use api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use api::{documents, recording, routes};
 use dcs::{Failover, Moment, Revision, Versioned};
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ use crate::fixture::{name, primary, replica, view};
 const NOW: Moment = Moment(1_000_000_000_000);
 
 /// The named schemas, and the fields that were seen.
-struct Judge {
+struct SchemaChecker {
     schemas: Value,
     seen: BTreeSet<(String, String)>,
 }
 
-impl Judge {
+impl SchemaChecker {
     fn new() -> Self {
         let mut document: Value = serde_json::from_str(&routes::openapi()).unwrap();
         Self { schemas: document["components"]["schemas"].take(), seen: BTreeSet::new() }
@@ -89,8 +89,8 @@ impl Judge {
 fn full(mut status: NodeStatus) -> NodeStatus {
     let retrying = Retrying { what: "x".to_owned(), ..Retrying::default() };
     let text = || "x".to_owned();
-    status.guard = Guard { last: Some(Kill::default()), ..Guard::default() };
-    if let Some(Position::Standby { replayed_at, .. }) =
+    status.guard = FencerStatus { last: Some(FencerKill::default()), ..FencerStatus::default() };
+    if let Some(WalPosition::Standby { replayed_at, .. }) =
         status.server.as_mut().map(|server| &mut server.position)
     {
         *replayed_at = Some((text(), 1.0));
@@ -123,12 +123,17 @@ fn full(mut status: NodeStatus) -> NodeStatus {
 
 #[test]
 fn the_schemas_are_those_of_the_documents() {
-    let mut judge = Judge::new();
+    let mut judge = SchemaChecker::new();
     for status in [full(primary(NOW)), full(replica(NOW))] {
         judge.accept("Node", &documents::patroni(&status, NOW));
         judge.accept("Role", &documents::role_document(&status, "host", 1.5, NOW));
-        let entry =
-            recording::Entry { at: "x".into(), quiet: 1, lost: 0, because: "x".into(), steps: vec![] };
+        let entry = recording::DecisionSummary {
+            at: "x".into(),
+            quiet: 1,
+            lost: 0,
+            because: "x".into(),
+            steps: vec![],
+        };
         judge.accept("Why", &documents::why(&status, Some(&[entry])));
     }
     let mut cluster = view();
@@ -144,7 +149,7 @@ fn the_schemas_are_those_of_the_documents() {
     cluster.members.values_mut().for_each(|member| member.scheduled_restart.clone_from(&restart));
     judge.accept("Cluster", &documents::cluster(&cluster, "batman"));
     judge.accept("Members", &documents::members(&cluster));
-    let backup = Entry {
+    let backup = BackupEntry {
         label: "x".into(),
         kind: "full".into(),
         start: 1,
@@ -153,12 +158,12 @@ fn the_schemas_are_those_of_the_documents() {
         stored: 4,
         has_errors: false,
     };
-    let backups = Backups {
+    let backups = BackupCatalog {
         backups: vec![backup],
-        running: Some(Running { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
-        verified: Some(Verified { at: 1, problems: vec!["x".to_owned()] }),
-        copy: Some(Copy::default()),
-        ..Backups::default()
+        running: Some(RunningBackupWork { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
+        verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()] }),
+        copy: Some(RestoredCopy::default()),
+        ..BackupCatalog::default()
     };
     judge.accept("Backups", &serde_json::to_string(&backups).unwrap());
     let names = [
@@ -188,7 +193,7 @@ fn the_schemas_are_those_of_the_documents() {
 
 #[test]
 fn a_wrong_document_is_found() {
-    let mut judge = Judge::new();
+    let mut judge = SchemaChecker::new();
     assert!(judge.check_named("Why", &json!({})).unwrap_err().contains("Why has no"));
     let why: Value = serde_json::from_str(&documents::why(&primary(NOW), None)).unwrap();
     for (key, value, problem) in
@@ -204,7 +209,7 @@ fn a_wrong_document_is_found() {
 #[test]
 fn every_reference_has_a_schema() {
     let document = routes::openapi();
-    let judge = Judge::new();
+    let judge = SchemaChecker::new();
     let names = document.split("#/components/schemas/").skip(1);
     let used: BTreeSet<&str> = names.map(|rest| rest.split('"').next().unwrap()).collect();
     let known: BTreeSet<&str> = judge.schemas.as_object().unwrap().keys().map(String::as_str).collect();

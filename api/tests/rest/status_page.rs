@@ -1,13 +1,13 @@
 //! Tests how the status page is served. A browser gets it at `/`, all other clients get the health
 //! check.
 
-use crate::fixture::Served;
+use crate::fixture::RestFixture;
 
 const BROWSER: &str = "Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8\r\n";
 
 #[test]
 fn a_browser_gets_the_page_and_a_load_balancer_the_health_check() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let (code, head, body) = served.call("GET", "/", BROWSER, "");
     assert_eq!(code, 200);
     assert!(head.to_lowercase().contains("content-type: text/html"), "{head}");
@@ -21,7 +21,7 @@ fn a_browser_gets_the_page_and_a_load_balancer_the_health_check() {
 /// The page works without any other file, and the policy forbids to load one.
 #[test]
 fn the_page_is_small_and_complete() {
-    let (_, head, page) = Served::plain().call("GET", "/", BROWSER, "");
+    let (_, head, page) = RestFixture::plain().call("GET", "/", BROWSER, "");
     assert!(page.len() < 60_000, "{} bytes", page.len());
     for outside in ["{{", "src=", "//cdn", "http://", "https://", "innerHTML", "eval("] {
         assert!(!page.contains(outside), "the page contains {outside}");

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use api::client::Client;
-use api::command::{Command, Consultation, Reply};
-use api::identity::Identity;
-use api::server::Settings;
+use api::client::RestClient;
+use api::command::{ApprovalCommand, CommandReply, RestCommand};
+use api::identity::CallerIdentity;
+use api::server::ServerSettings;
 use api::tls::VerifyServer;
-use config::{Right, User, VerifyClient};
+use config::{RestUser, UserRight, VerifyClient};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 
-use crate::access::{Authority, guarded, sigterm};
-use crate::fixture::{Served, later, primary, settings};
+use crate::access::{RestCa, guarded, sigterm};
+use crate::fixture::{RestFixture, later, primary, settings};
 
 /// A user with this password.
-fn user(name: &str, password: &str, right: Right) -> User {
+fn user(name: &str, password: &str, right: UserRight) -> RestUser {
     let password = Some(api::identity::hash(password).unwrap());
-    User { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
+    RestUser { name: name.to_owned(), password, certificate: None, right, automation: false, owner: None }
 }
 
 fn basic(user: &str, password: &str) -> String {
@@ -31,8 +31,9 @@ fn basic(user: &str, password: &str) -> String {
 /// read changes nothing.
 #[test]
 fn users_are_told_apart_by_their_passwords() {
-    let users = vec![user("alice", "open sesame", Right::Operate), user("eve", "peep show", Right::Read)];
-    let served = Served::new(Settings { users, ..guarded() }, primary(later()));
+    let users =
+        vec![user("alice", "open sesame", UserRight::Operate), user("eve", "peep show", UserRight::Read)];
+    let served = RestFixture::new(ServerSettings { users, ..guarded() }, primary(later()));
     assert_eq!(sigterm(&served, &basic("alice", "open sesame")).0, 202);
     assert_eq!(sigterm(&served, &basic("admin", "secret")).0, 202, "the shared login goes on");
     for (name, password) in
@@ -47,9 +48,9 @@ fn users_are_told_apart_by_their_passwords() {
 
 /// Even if no login is required, a request that names a user needs the password of that user.
 #[test]
-fn nobody_is_a_user_without_its_password() {
-    let users = vec![user("alice", "open sesame", Right::Approve)];
-    let served = Served::new(Settings { users, ..settings() }, primary(later()));
+fn a_user_needs_its_password() {
+    let users = vec![user("alice", "open sesame", UserRight::Approve)];
+    let served = RestFixture::new(ServerSettings { users, ..settings() }, primary(later()));
     assert_eq!(sigterm(&served, "").0, 202);
     assert_eq!(sigterm(&served, &basic("alice", "x")).0, 401);
     assert_eq!(sigterm(&served, &basic("alice", "open sesame")).0, 202);
@@ -59,35 +60,37 @@ fn nobody_is_a_user_without_its_password() {
 /// enough.
 #[tokio::test]
 async fn a_user_is_known_by_a_certificate() {
-    let ours = Authority::new();
+    let ours = RestCa::new();
     let (alices, others) = (ours.sign("alice.pem", "alice"), ours.sign("other.pem", "alice"));
     let certificate = CertificateDer::from_pem_file(&alices).unwrap();
     let certificate = Some(api::identity::fingerprint(&certificate));
-    let alice = User {
+    let alice = RestUser {
         name: "alice".to_owned(),
         password: None,
         certificate,
-        right: Right::Approve,
+        right: UserRight::Approve,
         automation: false,
         owner: None,
     };
-    let settings = Settings { users: vec![alice], ..ours.server(VerifyClient::Optional) };
-    let mut served = Served::new(settings, primary(later()));
+    let settings = ServerSettings { users: vec![alice], ..ours.server(VerifyClient::Optional) };
+    let mut served = RestFixture::new(settings, primary(later()));
     let url = format!("https://{}/approvals", served.address);
     let body = json!({"act": "unprotect", "reason": "a test"});
-    let client = |shown| -> Client { ours.client(VerifyServer::Name, Some(shown)) };
+    let client = |shown| -> RestClient { ours.client(VerifyServer::Name, Some(shown)) };
     let client_of_alice = client(alices);
     let call = client_of_alice.ask("POST", &url, Some(&body), Duration::from_secs(10));
     let answered = async {
         let asked = served.asked.recv().await.unwrap();
-        asked.answer.send(Reply::text(202, "")).unwrap();
+        asked.answer.send(CommandReply::text(202, "")).unwrap();
         asked.command
     };
     let (answer, command) = tokio::join!(call, answered);
     assert_eq!(answer.unwrap().code, 202);
-    let Command::Consult(Consultation::Ask { by, act, reason, .. }) = command else { panic!("{command:?}") };
+    let RestCommand::Consult(ApprovalCommand::Ask { by, act, reason, .. }) = command else {
+        panic!("{command:?}")
+    };
     let name = Some("alice".to_owned());
-    assert_eq!(by, Identity { name, automation: false, owner: None, right: Right::Approve });
+    assert_eq!(by, CallerIdentity { name, automation: false, owner: None, right: UserRight::Approve });
     assert_eq!((act.as_str(), reason.as_str()), ("unprotect", "a test"));
     let refused = client(others).ask("POST", &url, Some(&body), Duration::from_secs(10)).await.unwrap();
     assert_eq!((refused.code, refused.text().contains("belongs to no user")), (403, true));
@@ -96,7 +99,7 @@ async fn a_user_is_known_by_a_certificate() {
 /// A request with missing fields is refused before it reaches the node.
 #[test]
 fn what_is_missing_of_an_approval_is_named() {
-    let served = Served::new(settings(), primary(later()));
+    let served = RestFixture::new(settings(), primary(later()));
     let whole = json!({"ticket": "2a", "act": "unprotect", "place": "n1", "object": "/data (1:2)"});
     for key in ["ticket", "act", "place", "object"] {
         let mut body = whole.clone();

@@ -3,15 +3,15 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 
-use crate::fixture::{Served, later, replica, settings, split};
-use api::recording::Entry;
-use api::server::Settings;
+use crate::fixture::{RestFixture, later, replica, settings, split};
+use api::recording::DecisionSummary;
+use api::server::ServerSettings;
 use config::ServerTokens;
 
 /// P068: HTTP/1.1 with keep-alive and lengths.
 #[test]
 fn connections_are_kept_and_answers_carry_lengths() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let mut socket = BufReader::new(served.connect());
     for path in ["/primary", "/replica", "/patroni", "/metrics"] {
         write!(socket.get_mut(), "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -37,7 +37,7 @@ fn connections_are_kept_and_answers_carry_lengths() {
 /// P067: HEAD and OPTIONS return the code of GET without a body, even where Patroni returns 503.
 #[test]
 fn head_and_options_send_no_body() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     for method in ["HEAD", "OPTIONS"] {
         for (path, expected) in [
             ("/", 200),
@@ -64,7 +64,7 @@ fn head_and_options_send_no_body() {
 /// P065, P111.
 #[test]
 fn every_get_answers_and_the_unknown_one_with_the_status() {
-    let served = Served::new(settings(), replica(later()));
+    let served = RestFixture::new(settings(), replica(later()));
     for path in ["/nosuch", "/restart", "/switchover", "/matriarch/handover"] {
         let (code, head, body) = served.get(path);
         assert_eq!(code, 503, "{path}");
@@ -83,11 +83,17 @@ fn every_get_answers_and_the_unknown_one_with_the_status() {
 
 #[test]
 fn why_tells_the_decisions_that_were_asked_for() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     for (second, because) in [(1, "a"), (2, "b"), (3, "c")] {
         let at = format!("2026-11-20T02:00:0{second}+00:00");
         let steps = vec!["begin promote".to_owned()];
-        served.recollection.add(Entry { at, quiet: 4, lost: 0, because: because.to_owned(), steps });
+        served.recollection.add(DecisionSummary {
+            at,
+            quiet: 4,
+            lost: 0,
+            because: because.to_owned(),
+            steps,
+        });
     }
     let told = |query: &str| {
         let (code, _, body) = served.get(&format!("/why{query}"));
@@ -114,7 +120,7 @@ fn why_tells_the_decisions_that_were_asked_for() {
 /// P069.
 #[test]
 fn unsupported_methods_get_patronis_page() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     for (method, path) in
         [("POST", "/nosuch"), ("PUT", "/primary"), ("DELETE", "/config"), ("BREW", "/coffee")]
     {
@@ -129,7 +135,7 @@ fn unsupported_methods_get_patronis_page() {
 /// P112.
 #[test]
 fn bodies_that_cannot_be_used_are_refused() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let refused =
         |method: &str, path: &str, headers: &str, body: &str| served.call(method, path, headers, body);
     let (code, _, page) = refused("PATCH", "/config", "", "");
@@ -150,15 +156,15 @@ fn bodies_that_cannot_be_used_are_refused() {
 /// P112: a body over the limit is refused before the client sends it.
 #[test]
 fn oversized_bodies_are_refused() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let (code, _, page) = served.call("PATCH", "/config", "Content-Length: 20000000\r\n", "");
     assert_eq!(code, 413);
     assert!(page.contains("Entity is too large"), "{page}");
 }
 
 #[test]
-fn malformed_requests_get_400_and_harm_nobody() {
-    let served = Served::plain();
+fn malformed_requests_get_400_and_do_no_harm() {
+    let served = RestFixture::plain();
     for garbage in ["nonsense\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "GET /\u{0} HTTP/1.1\r\n\r\n"] {
         let answer = served.raw(garbage);
         assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 400"), "{answer}");
@@ -172,7 +178,7 @@ fn malformed_requests_get_400_and_harm_nobody() {
 /// A client that sends its headers too slowly is disconnected. Other clients are served meanwhile.
 #[test]
 fn slow_heads_are_cut_off() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let mut slow = served.connect();
     slow.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nX-Slow:").unwrap();
     assert_eq!(served.get("/primary").0, 200);
@@ -184,8 +190,8 @@ fn slow_heads_are_cut_off() {
 
 /// With too many connections, the oldest is closed and the newest is served.
 #[test]
-fn a_crowd_of_idle_clients_locks_nobody_out() {
-    let served = Served::plain();
+fn many_idle_clients_do_not_block_new_ones() {
+    let served = RestFixture::plain();
     let mut crowd: Vec<_> = (0..512).map(|_| served.connect()).collect();
     assert_eq!(served.get("/primary").0, 200);
     let mut byte = [0];
@@ -196,7 +202,7 @@ fn a_crowd_of_idle_clients_locks_nobody_out() {
 /// check is still answered, on a new connection and on one that a load balancer keeps.
 #[test]
 fn unfinished_requests_and_garbage_spoil_no_health_check() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let mut kept = BufReader::new(served.connect());
     let mut unfinished = std::collections::VecDeque::new();
     for round in 0..1000 {
@@ -229,8 +235,8 @@ fn server_tokens_and_extra_headers_are_sent() {
     ] {
         let http_extra_headers = [("X-Frame-Options".to_owned(), "DENY".to_owned())].into();
         let https_extra_headers = [("Strict-Transport-Security".to_owned(), "max-age=1".to_owned())].into();
-        let served = Served::new(
-            Settings { server_tokens, http_extra_headers, https_extra_headers, ..settings() },
+        let served = RestFixture::new(
+            ServerSettings { server_tokens, http_extra_headers, https_extra_headers, ..settings() },
             replica(later()),
         );
         let head = served.get("/replica").1.to_lowercase() + "\r\n";
@@ -243,14 +249,17 @@ fn server_tokens_and_extra_headers_are_sent() {
 
 #[test]
 fn a_taken_port_is_named() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     let listen = served.address.to_string();
     let (_status, status) = tokio::sync::watch::channel(std::sync::Arc::new(replica(later())));
-    let (_seen, seen) = tokio::sync::watch::channel(dcs::Seen::default());
+    let (_seen, seen) = tokio::sync::watch::channel(dcs::WatchedView::default());
     let (node, _asked) = tokio::sync::mpsc::channel(1);
-    let inputs = api::server::Inputs { status, seen, node, look: None, recollection: Default::default() };
+    let inputs =
+        api::server::ServerInputs { status, seen, node, look: None, recollection: Default::default() };
     let error =
-        api::server::Server::bind(&Settings { listen: listen.clone(), ..settings() }, inputs).err().unwrap();
+        api::server::RestServer::bind(&ServerSettings { listen: listen.clone(), ..settings() }, inputs)
+            .err()
+            .unwrap();
     let text = error.to_string();
     assert!(text.contains(&listen) && text.contains("restapi.listen"), "{text}");
 }
@@ -258,7 +267,7 @@ fn a_taken_port_is_named() {
 /// Each answer shows the current status, even if the previous answer was cached.
 #[test]
 fn a_new_status_is_answered_at_once() {
-    let served = Served::plain();
+    let served = RestFixture::plain();
     for _ in 0..2 {
         let (code, _, body) = served.get("/primary");
         assert_eq!((code, body.contains(r#""role": "primary""#)), (200, true), "{body}");
@@ -271,7 +280,7 @@ fn a_new_status_is_answered_at_once() {
 /// On a stop, the server answers open requests and closes idle connections.
 #[test]
 fn stopping_closes_idle_connections() {
-    let mut served = Served::plain();
+    let mut served = RestFixture::plain();
     let mut idle = served.connect();
     idle.write_all(b"GET /primary HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut first = [0; 15];

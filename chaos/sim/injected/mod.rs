@@ -12,7 +12,7 @@ use super::World;
 
 /// A fault that the simulation contains on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum InjectedBug {
     /// A standby is promoted without the lease.
     PromoteWithoutLease,
     /// A node never gives up its lease, even if the store says so.
@@ -153,187 +153,187 @@ pub enum Fault {
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
-pub const FOUND_AT_RANDOM: [Fault; 16] = [
-    Fault::LeaseForEver,
-    Fault::NoFencer,
-    Fault::LeaseEndsEarly,
-    Fault::ProofSkipped,
-    Fault::EpochReused,
-    Fault::NobodyWaits,
-    Fault::RecordForgotten,
-    Fault::QuorumForgotten,
-    Fault::ListAssumed,
-    Fault::GuardIgnored,
-    Fault::RefusalForgotten,
-    Fault::MarkForgotten,
-    Fault::PrimaryForgotten,
-    Fault::ReleaseEarly,
-    Fault::ClusterDenied,
-    Fault::WritesOnAlone,
+pub const FOUND_AT_RANDOM: [InjectedBug; 16] = [
+    InjectedBug::LeaseForEver,
+    InjectedBug::NoFencer,
+    InjectedBug::LeaseEndsEarly,
+    InjectedBug::ProofSkipped,
+    InjectedBug::EpochReused,
+    InjectedBug::NobodyWaits,
+    InjectedBug::RecordForgotten,
+    InjectedBug::QuorumForgotten,
+    InjectedBug::ListAssumed,
+    InjectedBug::GuardIgnored,
+    InjectedBug::RefusalForgotten,
+    InjectedBug::MarkForgotten,
+    InjectedBug::PrimaryForgotten,
+    InjectedBug::ReleaseEarly,
+    InjectedBug::ClusterDenied,
+    InjectedBug::WritesOnAlone,
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(Fault, &str, &str); 60] = [
-    (Fault::PromoteWithoutLease, "wait 2s", "without the lease"),
+pub const PLANTED: [(InjectedBug, &str, &str); 60] = [
+    (InjectedBug::PromoteWithoutLease, "wait 2s", "without the lease"),
     // F35: a signal stops the daemon.
-    (Fault::NoFencer, "stop-daemon n1\nwait 60s", "side by side"),
+    (InjectedBug::NoFencer, "stop-daemon n1\nwait 60s", "side by side"),
     (
-        Fault::LongerDeadline,
+        InjectedBug::LongerDeadline,
         "set ttl=60\nwait 30s\nset ttl=5\nwait 3s\nstop-daemon n1\nwait 90s",
         "side by side",
     ),
     // F37: signals stop the daemon and the fencer.
-    (Fault::PortStaysOpen, "stop-daemon n1\nstop-fencer n1\nwait 60s", "side by side"),
+    (InjectedBug::PortStaysOpen, "stop-daemon n1\nstop-fencer n1\nwait 60s", "side by side"),
     // F27, F28: the main loop hangs, and no fencer can be started.
-    (Fault::NoDeadline, "stop-loop n1\nkill-fencer n1 for-good\nwait 90s", "side by side"),
-    (Fault::LoopUnwatched, "stop-loop n1\nwait 90s\nexpect leader n2", "it is not so"),
+    (InjectedBug::NoDeadline, "stop-loop n1\nkill-fencer n1 for-good\nwait 90s", "side by side"),
+    (InjectedBug::LoopUnwatched, "stop-loop n1\nwait 90s\nexpect leader n2", "it is not so"),
     // F57: messages from the leader reach the store, but not the answers.
-    (Fault::RenewsForEver, "deafen store n1\nwait 90s\nexpect leader n2", "it is not so"),
-    (Fault::LeaseForEver, "partition n1\nwait 60s", "take writes under valid leases"),
+    (InjectedBug::RenewsForEver, "deafen store n1\nwait 90s\nexpect leader n2", "it is not so"),
+    (InjectedBug::LeaseForEver, "partition n1\nwait 60s", "take writes under valid leases"),
     (
-        Fault::PromiseForgotten,
+        InjectedBug::PromiseForgotten,
         "set failsafe_mode=true\nwait 10s\ncut n1 store\nwait 40s\ncut n1 n2\ncut n1 n3\nwait 20s",
         "take writes under valid leases",
     ),
-    (Fault::InitializeRewritten, "wait 2s", "initialize was rewritten"),
+    (InjectedBug::InitializeRewritten, "wait 2s", "initialize was rewritten"),
     (
-        Fault::MarkForgotten,
+        InjectedBug::MarkForgotten,
         "cut n1 n2\ncut n1 n3\nwrite n1 100\nkill n1\nwait 40s\nheal\nfail n1 rewind\nstart n1\nwait 20s",
         "that an interrupted rewind left unusable",
     ),
-    (Fault::NothingStreams, "wait 2s", "has not come together"),
-    (Fault::StepsIgnored, "kill-postmaster n1\nwait 10s", "goes in circles"),
-    (Fault::ReleaseEarly, "wait 2s", "let the lease go while its server takes writes"),
-    (Fault::CreateAgain, "wait 2s", "creates a cluster that exists"),
-    (Fault::CloneOverData, "wait 2s", "over data"),
-    (Fault::TwinTimeline, "wait 2s", "their histories are not the same"),
+    (InjectedBug::NothingStreams, "wait 2s", "has not come together"),
+    (InjectedBug::StepsIgnored, "kill-postmaster n1\nwait 10s", "goes in circles"),
+    (InjectedBug::ReleaseEarly, "wait 2s", "let the lease go while its server takes writes"),
+    (InjectedBug::CreateAgain, "wait 2s", "creates a cluster that exists"),
+    (InjectedBug::CloneOverData, "wait 2s", "over data"),
+    (InjectedBug::TwinTimeline, "wait 2s", "their histories are not the same"),
     (
-        Fault::NobodyWaits,
+        InjectedBug::NobodyWaits,
         "set synchronous_mode=on\nwait 10s\ncut n1 n2\ncut n1 n3\nwrite n1 100\nkill n1\nheal\nwait 40s",
         "lacks a commit",
     ),
     (
-        Fault::RecordForgotten,
+        InjectedBug::RecordForgotten,
         "set synchronous_mode=on\nwait 10s\ncut n1 n3\nwrite n1 100\nkill n1\nkill n2\nheal\nwait 60s",
         "lacks a commit",
     ),
     (
-        Fault::QuorumForgotten,
+        InjectedBug::QuorumForgotten,
         "set synchronous_mode=quorum\nwait 10s\ncut n1 n2\nwrite n1 100\nkill n1\nkill n3\nheal\nwait 60s",
         "lacks a commit",
     ),
-    (Fault::SilentIsStandby, "scenario leader-key-lost-while-silent", "goes in circles"),
-    (Fault::PromiseForEver, "scenario failsafe-leader-dies", "it is not so"),
-    (Fault::RemainsAreData, "scenario bootstrap-killed", "it is not so"),
-    (Fault::LagForgotten, "scenario leader-dies-maximum-lag", "more than maximum_lag_on_failover"),
-    (Fault::FloorForgotten, "scenario returns-diverged-rewind", "it is not so"),
-    (Fault::RemnantsForgotten, "scenario postmaster-dies-remnants", "under a running server"),
-    (Fault::EmptyIsNew, "scenario data-vanished-replica", "it is not so"),
-    (Fault::HungIsHealthy, "scenario postmaster-hangs", "it is not so"),
-    (Fault::IdentityForgotten, "scenario wrong-cluster", "it is not so"),
-    (Fault::StartsAsPrimary, "scenario daemon-restarts-late", "without the lease"),
-    (Fault::HandsOverUnseen, "scenario switchover-candidate-lags", "it is not so"),
-    (Fault::TimelineTwice, "scenario returns-after-two-failovers", "it is not so"),
-    (Fault::NamesNeverSet, "scenario synchronous-quorum", "it is not so"),
-    (Fault::RecordAfterNames, "scenario synchronous-failover-by-hand", "it is not so"),
-    (Fault::ReplicaRewrites, "scenario store-wiped-primary-dead", "it is not so"),
-    (Fault::ClaimKept, "scenario bootstrap-claimed-only", "it is not so"),
-    (Fault::CandidateForEver, "scenario failover-candidate-cut-off", "goes in circles"),
+    (InjectedBug::SilentIsStandby, "scenario leader-key-lost-while-silent", "goes in circles"),
+    (InjectedBug::PromiseForEver, "scenario failsafe-leader-dies", "it is not so"),
+    (InjectedBug::RemainsAreData, "scenario bootstrap-killed", "it is not so"),
+    (InjectedBug::LagForgotten, "scenario leader-dies-maximum-lag", "more than maximum_lag_on_failover"),
+    (InjectedBug::FloorForgotten, "scenario returns-diverged-rewind", "it is not so"),
+    (InjectedBug::RemnantsForgotten, "scenario postmaster-dies-remnants", "under a running server"),
+    (InjectedBug::EmptyIsNew, "scenario data-vanished-replica", "it is not so"),
+    (InjectedBug::HungIsHealthy, "scenario postmaster-hangs", "it is not so"),
+    (InjectedBug::IdentityForgotten, "scenario wrong-cluster", "it is not so"),
+    (InjectedBug::StartsAsPrimary, "scenario daemon-restarts-late", "without the lease"),
+    (InjectedBug::HandsOverUnseen, "scenario switchover-candidate-lags", "it is not so"),
+    (InjectedBug::TimelineTwice, "scenario returns-after-two-failovers", "it is not so"),
+    (InjectedBug::NamesNeverSet, "scenario synchronous-quorum", "it is not so"),
+    (InjectedBug::RecordAfterNames, "scenario synchronous-failover-by-hand", "it is not so"),
+    (InjectedBug::ReplicaRewrites, "scenario store-wiped-primary-dead", "it is not so"),
+    (InjectedBug::ClaimKept, "scenario bootstrap-claimed-only", "it is not so"),
+    (InjectedBug::CandidateForEver, "scenario failover-candidate-cut-off", "goes in circles"),
     (
-        Fault::RetiresTheLast,
+        InjectedBug::RetiresTheLast,
         "set synchronous_mode=on\nwait 10s\nwrite n1 100\nkill n1\nwipe n1\nkill n3\nwipe n3\nwait 40s",
         "gives up the last copy",
     ),
-    (Fault::StaysWritable, "scenario pause-two-primaries", "it is not so"),
+    (InjectedBug::StaysWritable, "scenario pause-two-primaries", "it is not so"),
     (
-        Fault::AdmitsAtOnce,
+        InjectedBug::AdmitsAtOnce,
         "set synchronous_mode=on\nset synchronous_mode_strict=true\nwait 10s\ncut n1 n2\ncut n1 n3\nwrite n1 100\n\
          kill-postmaster n1\nwait 5s\nkill n1\nheal\nwait 60s",
         "lacks a commit",
     ),
     (
-        Fault::FormerLeaderCounts,
+        InjectedBug::FormerLeaderCounts,
         "set synchronous_mode=on\nwait 10s\ncut n1 n2\ncut n1 n3\nwrite n1 100\nkill n1\ntag n1 nofailover\nheal\n\
          delete-leader-key\nstart n1\nwait 40s\nexpect leader n2",
         "it is not so",
     ),
     // F74.
-    (Fault::BackupBelieved, "scenario store-restored-synchronous", "it is not so"),
-    (Fault::HeirsForgotten, "scenario store-wiped-leader-slept", "it is not so"),
-    (Fault::HistoriesAgree, "scenario returns-diverged-rewind", "it is not so"),
+    (InjectedBug::BackupBelieved, "scenario store-restored-synchronous", "it is not so"),
+    (InjectedBug::HeirsForgotten, "scenario store-wiped-leader-slept", "it is not so"),
+    (InjectedBug::HistoriesAgree, "scenario returns-diverged-rewind", "it is not so"),
     (
-        Fault::OthersForgotten,
+        InjectedBug::OthersForgotten,
         "set synchronous_mode=quorum\nwait 10s\ncut n1 n3\nwrite n1 100\ntag n2 nofailover\nkill n1\nheal\nwait 40s",
         "lacks a commit",
     ),
-    (Fault::FormerLeaderHeeded, "scenario synchronous-quorum-key-deleted", "lacks a commit"),
-    (Fault::SummonsIgnored, "scenario synchronous-quorum-voter-called", "lacks a commit"),
+    (InjectedBug::FormerLeaderHeeded, "scenario synchronous-quorum-key-deleted", "lacks a commit"),
+    (InjectedBug::SummonsIgnored, "scenario synchronous-quorum-voter-called", "lacks a commit"),
     (
-        Fault::WritesOnAlone,
+        InjectedBug::WritesOnAlone,
         "set synchronous_mode=on\nwait 10s\nstore down\nwait 25s\nstore up\nwait 600ms\npartition n1\nwait 200ms\nwrite n1 100\nkill n1\nwait 60s",
         "lacks a commit",
     ),
-    (Fault::DataUnasked, "scenario bootstrap-beside-data", "it is not so"),
+    (InjectedBug::DataUnasked, "scenario bootstrap-beside-data", "it is not so"),
     // The leader is replaced while its lease is valid, and one standby still hears it.
     (
-        Fault::FormerLeaderHeeded,
+        InjectedBug::FormerLeaderHeeded,
         "set synchronous_mode=quorum\nset failure_timeout=1\nwait 10s\ndeafen store n3\ncut n1 store\ncut n1 n2\nmishear n3\n\
          wait 5s\nexpect leader n2\nwrite n1 10\nwait 2s",
         "lacks a commit",
     ),
     (
-        Fault::LeftLeaderForgotten,
+        InjectedBug::LeftLeaderForgotten,
         "set synchronous_mode=quorum\nset failure_timeout=1\nwait 10s\ndeafen store n3\ncut n1 store\ncut n1 n2\nmishear n3\n\
          wait 5s\nexpect leader n2\nkill-daemon n3\nstart n3\nwait 1s\nwrite n1 10\nwait 2s",
         "lacks a commit",
     ),
     (
-        Fault::SilenceUnconfirmed,
+        InjectedBug::SilenceUnconfirmed,
         "set synchronous_mode=quorum\nset failure_timeout=1\nwait 10s\ncut n1 n2\nwait 10s\nexpect leader n1",
         "it is not so",
     ),
     (
-        Fault::RecordNotCompared,
+        InjectedBug::RecordNotCompared,
         "set synchronous_mode=quorum\nset failure_timeout=1\nwait 10s\nstore watches-lag 60s\ncut-wal n1 n2\nwait 4s\n\
          mishear n2\nmishear n3\nwait 3s\nexpect leader n1",
         "it is not so",
     ),
     (
-        Fault::MajorityOfAnswers,
+        InjectedBug::MajorityOfAnswers,
         "set failsafe_mode=true\nwait 10s\npartition n1\nwait 60s",
         "take writes under valid leases",
     ),
     (
-        Fault::RecordUnseen,
+        InjectedBug::RecordUnseen,
         "set failsafe_mode=true\nwait 5s\nkill n2\nkill n3\nwait 60s\nstore watches-lag 60s\nstart n2\nstart n3\nwait 5s\n\
          partition n1\nstore watches-lag 0s\nwait 120s",
         "take writes under valid leases",
     ),
     // The leader has lost the store, and goes on with n3.
     (
-        Fault::VotesUnneeded,
+        InjectedBug::VotesUnneeded,
         "set failsafe_mode=true\nwait 10s\ncut n1 store\ncut n1 n2\nwait 60s",
         "take writes under valid leases",
     ),
     (
-        Fault::VoteDespitePromise,
+        InjectedBug::VoteDespitePromise,
         "set failsafe_mode=true\nwait 10s\ncut n1 store\ncut n1 n2\nwait 60s",
         "take writes under valid leases",
     ),
     (
-        Fault::PromiseLostAtRestart,
+        InjectedBug::PromiseLostAtRestart,
         "set failsafe_mode=true\nwait 10s\ncut n1 store\ncut n1 n2\nwait 60s\nkill-daemon n3\ncut n1 n3\nstart n3\nwait 20s",
         "take writes under valid leases",
     ),
     // The leader is replaced while its lease is valid, and then asks a member that voted for the next one.
     (
-        Fault::VoteForgotten,
+        InjectedBug::VoteForgotten,
         "set synchronous_mode=quorum\nset failure_timeout=1\nset failsafe_mode=true\nwait 10s\ndeafen store n3\n\
          cut n1 store\ncut n1 n2\nmishear n3\nwait 90s",
         "take writes under valid leases",
     ),
     (
-        Fault::CheckpointForgotten,
+        InjectedBug::CheckpointForgotten,
         "slow n2 checkpoint 20s\ncut n1 n2\ncut n1 n3\ncut n2 n3\nwrite n1 100\nkill n1\nkill n3\nwait 32s\nheal\nstart n1\n\
          wait 5s\nexpect stopped n1",
         "it is not so",
@@ -348,38 +348,40 @@ impl World {
         let replica = name.as_str() == "n2" && !self.nodes[name].server.primary;
         let source = NodeName::new("n1").expect("a name");
         match fault {
-            Fault::PromoteWithoutLease if replica => {
+            InjectedBug::PromoteWithoutLease if replica => {
                 self.begin(name, Task::Promote { epoch: Epoch(1), above: Timeline(0) });
             }
-            Fault::CreateAgain if replica => self.begin(name, Task::Initdb),
-            Fault::CloneOverData if replica => self.begin(name, Task::Clone { from: source, plain: false }),
-            Fault::InitializeRewritten if leader => {
+            InjectedBug::CreateAgain if replica => self.begin(name, Task::Initdb),
+            InjectedBug::CloneOverData if replica => {
+                self.begin(name, Task::Clone { from: source, plain: false })
+            }
+            InjectedBug::InitializeRewritten if leader => {
                 // The check sees the write, even if it is rejected.
                 let _ = self.write_initialize(SystemId(1));
             }
-            Fault::MarkForgotten => {
+            InjectedBug::MarkForgotten => {
                 let server = &mut self.node(name).server;
                 if server.dir.as_ref().is_some_and(|dir| dir.marker.is_some()) {
                     server.start(false, None);
                 }
             }
-            Fault::NothingStreams if replica => self.node(name).server.frozen = true,
-            Fault::ReleaseEarly if leader => self.release(name, None),
-            Fault::TwinTimeline if replica => {
+            InjectedBug::NothingStreams if replica => self.node(name).server.frozen = true,
+            InjectedBug::ReleaseEarly if leader => self.release(name, None),
+            InjectedBug::TwinTimeline if replica => {
                 let branches =
                     self.node(name).server.dir.as_mut().map(|dir| Arc::make_mut(&mut dir.wal.branches));
                 if let Some(branch) = branches.and_then(|branches| branches.last_mut()) {
                     branch.mint = 99_999;
                 }
             }
-            Fault::BackupBelieved => {
+            InjectedBug::BackupBelieved => {
                 self.daemon(name).memory.store.known = KnownStore::default();
             }
-            Fault::HeirsForgotten => {
+            InjectedBug::HeirsForgotten => {
                 self.daemon(name).memory.store.possible_leaders = PossibleLeaders::default();
             }
-            Fault::RetiresTheLast if replica && !self.nodes[&source].up => {
-                self.node(name).server.crash(coordinator::Process::Gone);
+            InjectedBug::RetiresTheLast if replica && !self.nodes[&source].up => {
+                self.node(name).server.crash(coordinator::ProcessState::Gone);
                 self.leaves_a_copy(name);
                 self.node(name).server.dir = None;
             }

@@ -2,14 +2,14 @@
 
 #![allow(clippy::panic, reason = "a panic is a failed test")]
 
-use sim::injected::{FOUND_AT_RANDOM, Fault};
+use sim::injected::{FOUND_AT_RANDOM, InjectedBug};
 use sim::{random_script, run};
 
 /// Maximum number of seeds for one fault.
 const SEEDS: u64 = 150;
 
 /// Returns the first broken rule of a seed.
-fn broken(seed: u64, fault: Option<Fault>) -> Option<String> {
+fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {
     let (world, _) = run::live(seed, &random_script::script(seed, 10), false, fault);
     world.violations.into_iter().next()
 }

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 /// The result, printed as one line of JSON.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Load {
+pub struct LoadResult {
     /// Number of answers with status 200.
     pub answers: usize,
     /// Number of requests that failed or had another status.
@@ -26,7 +26,7 @@ pub struct Load {
 }
 
 /// Requests `path` for the time `span` over this number of connections.
-pub async fn run(server: SocketAddr, path: &str, connections: usize, span: Duration) -> Load {
+pub async fn run(server: SocketAddr, path: &str, connections: usize, span: Duration) -> LoadResult {
     let start = Moment::now();
     let mut clients = JoinSet::new();
     for _ in 0..connections {
@@ -44,7 +44,7 @@ pub async fn run(server: SocketAddr, path: &str, connections: usize, span: Durat
         let time = times.get(times.len() * percent / 100).copied().unwrap_or_default();
         time.as_secs_f64() * 1000.0
     };
-    Load { answers: times.len(), failures, seconds, p50_ms: at(50), p99_ms: at(99) }
+    LoadResult { answers: times.len(), failures, seconds, p50_ms: at(50), p99_ms: at(99) }
 }
 
 async fn client(server: SocketAddr, path: String, end: Moment) -> (Vec<Duration>, usize) {

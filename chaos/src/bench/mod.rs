@@ -3,17 +3,17 @@
 
 use clap::{Args, ValueEnum};
 
-use crate::cluster::hosts::Kind;
-use crate::cluster::spec::{Program, Store};
-use crate::fault::{Act, Fault, Loss, On, Part, Partition};
-use crate::run::environment::Machine;
-use crate::scenarios::schedule::Commits;
+use crate::cluster::hosts::HostKind;
+use crate::cluster::spec::{HaProgram, StoreSpec};
+use crate::fault::{Fault, FaultTarget, NodeProcess, OperatorAction, Partition, StoreFault};
+use crate::run::environment::MachineFeatures;
+use crate::scenarios::schedule::CommitMode;
 
 pub mod load;
 mod round;
 pub mod table;
 
-use table::Taken;
+use table::Measurements;
 
 /// Duration of faults that last. It is longer than the longest lease here, the 20 s of Patroni.
 const LONG_MS: u64 = 30_000;
@@ -23,10 +23,10 @@ const LONG_MS: u64 = 30_000;
 pub struct BenchArgs {
     /// The coordinators to measure.
     #[arg(long, value_enum, default_values = ["matriarch", "patroni"])]
-    program: Vec<Program>,
+    program: Vec<HaProgram>,
     /// The store of the clusters; Patroni always uses etcd.
     #[arg(long, value_enum, default_value = "etcd")]
-    store: Store,
+    store: StoreSpec,
     /// Number of runs, each with new clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -35,18 +35,18 @@ pub struct BenchArgs {
     times: usize,
     /// The synchronous mode.
     #[arg(long, value_enum, default_value = "async")]
-    commits: Commits,
+    commits: CommitMode,
     /// Only these [default: all]
     #[arg(long, value_enum, value_name = "CASE")]
-    case: Vec<Case>,
+    case: Vec<BenchCase>,
     /// The kind of hosts [default: namespaces, if this machine supports them]
     #[arg(long, value_enum)]
-    hosts: Option<Kind>,
+    hosts: Option<HostKind>,
 }
 
 /// A fault that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Case {
+pub enum BenchCase {
     /// A switchover.
     Switchover,
     /// The leader's postmaster is killed.
@@ -67,7 +67,7 @@ pub enum Case {
     StoreOutage,
 }
 
-impl Case {
+impl BenchCase {
     /// All cases, in the order in which they run.
     pub const ALL: [Self; 9] = [
         Self::Switchover,
@@ -82,17 +82,17 @@ impl Case {
     ];
 
     /// The fault, its target and its duration in milliseconds. `None` for a stopped daemon.
-    fn strike(self) -> Option<(Fault, On, u64)> {
+    fn strike(self) -> Option<(Fault, FaultTarget, u64)> {
         Some(match self {
             Self::DaemonStopped => return None,
-            Self::Switchover => (Fault::Operator(Act::Switchover), On::Leader, 0),
-            Self::PostmasterKilled => (Fault::Kill(Part::Postmaster), On::Leader, 0),
-            Self::HostKilled => (Fault::HostDies, On::Leader, LONG_MS),
-            Self::PowerCut => (Fault::PowerCut, On::Leader, LONG_MS),
-            Self::PrimaryPartitioned => (Fault::Partition(Partition::Isolate), On::Leader, LONG_MS),
-            Self::DaemonFrozen => (Fault::Freeze(Part::Daemon), On::Leader, LONG_MS),
-            Self::DaemonKilled => (Fault::Kill(Part::Daemon), On::Leader, LONG_MS),
-            Self::StoreOutage => (Fault::Store(Loss::Quorum), On::Store, LONG_MS),
+            Self::Switchover => (Fault::Operator(OperatorAction::Switchover), FaultTarget::Leader, 0),
+            Self::PostmasterKilled => (Fault::Kill(NodeProcess::Postmaster), FaultTarget::Leader, 0),
+            Self::HostKilled => (Fault::HostDies, FaultTarget::Leader, LONG_MS),
+            Self::PowerCut => (Fault::PowerCut, FaultTarget::Leader, LONG_MS),
+            Self::PrimaryPartitioned => (Fault::Partition(Partition::Isolate), FaultTarget::Leader, LONG_MS),
+            Self::DaemonFrozen => (Fault::Freeze(NodeProcess::Daemon), FaultTarget::Leader, LONG_MS),
+            Self::DaemonKilled => (Fault::Kill(NodeProcess::Daemon), FaultTarget::Leader, LONG_MS),
+            Self::StoreOutage => (Fault::Store(StoreFault::Quorum), FaultTarget::Store, LONG_MS),
         })
     }
 
@@ -118,12 +118,12 @@ impl Case {
 /// # Errors
 /// If the first run of a program fails.
 pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
-    if args.store == Store::Embedded && args.program.contains(&Program::Patroni) {
+    if args.store == StoreSpec::Embedded && args.program.contains(&HaProgram::Patroni) {
         anyhow::bail!("only matriarch has an embedded store: write --program matriarch too");
     }
-    let machine = Machine::look(args.hosts).await?;
-    let mut taken: Vec<(Program, Taken)> =
-        args.program.iter().map(|program| (*program, Taken::default())).collect();
+    let machine = MachineFeatures::look(args.hosts).await?;
+    let mut taken: Vec<(HaProgram, Measurements)> =
+        args.program.iter().map(|program| (*program, Measurements::default())).collect();
     let mut broken = Vec::new();
     for run in 1..=args.runs {
         for (program, taken) in &mut taken {

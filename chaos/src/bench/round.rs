@@ -9,23 +9,23 @@ use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::load::Load;
-use super::table::{Felt, Measure, Taken};
-use super::{BenchArgs, Case};
+use super::load::LoadResult;
+use super::table::{ClientImpact, IdleMetric, Measurements};
+use super::{BenchArgs, BenchCase};
 use crate::check::single_writer;
 use crate::cluster::Cluster;
-use crate::cluster::hosts::Kind;
-use crate::cluster::node::Node;
+use crate::cluster::hosts::HostKind;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::pgbouncer::{self, PgBouncer};
 use crate::cluster::process;
-use crate::cluster::spec::{Program, Spec, Store};
-use crate::cluster::store::Keeper;
+use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
+use crate::cluster::store::ClusterStore;
 use crate::cluster::wait::until;
-use crate::fault::{self, Field, Strike, Struck};
+use crate::fault::{self, FaultedCluster, InjectedFault, ScheduledFault};
 use crate::run::environment;
 use crate::workload::applications::Applications;
-use crate::workload::clients::{self, Crowd};
-use crate::workload::history::{Insert, Journal, Outcome, Pen};
+use crate::workload::clients::{self, RunningClients};
+use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 
 /// Time limit for the cluster to become healthy.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -46,24 +46,29 @@ const DIRECT: u16 = 1;
 ///
 /// # Errors
 /// If the cluster does not start, a fault has no effect, or the cluster does not recover.
-pub async fn play(program: Program, args: &BenchArgs, hosts: Kind, taken: &mut Taken) -> anyhow::Result<()> {
+pub async fn play(
+    program: HaProgram,
+    args: &BenchArgs,
+    hosts: HostKind,
+    taken: &mut Measurements,
+) -> anyhow::Result<()> {
     let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts);
-    spec.etcd = if args.store == Store::Etcd { 3 } else { 0 };
+    spec.etcd = if args.store == StoreSpec::Etcd { 3 } else { 0 };
     let (mode, strict) = environment::modes(args.commits);
     let spec = spec.dcs(&json!({
         "synchronous_mode": mode, "synchronous_mode_strict": strict,
         "postgresql": {"parameters": {"max_connections": "100", "wal_keep_size": "128MB"}},
     }));
-    let field = Field::new(Cluster::prepare(spec).await?);
+    let field = FaultedCluster::new(Cluster::prepare(spec).await?);
     let started = Moment::now();
     field.start(&field.all())?;
     let cluster = &field.cluster;
     cluster.wait_healthy(PATIENCE).await?;
-    taken.add(Measure::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
+    taken.add(IdleMetric::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
     idle(cluster, taken).await?;
     let bouncer = pgbouncer(program, cluster).await.context("PgBouncer")?;
     primary_requests(cluster, taken).await?;
-    let cases = if args.case.is_empty() { &Case::ALL } else { args.case.as_slice() };
+    let cases = if args.case.is_empty() { &BenchCase::ALL } else { args.case.as_slice() };
     for case in cases.iter().flat_map(|case| std::iter::repeat_n(case, args.times)) {
         let felt =
             strike(*case, &field, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
@@ -75,8 +80,8 @@ pub async fn play(program: Program, args: &BenchArgs, hosts: Kind, taken: &mut T
 
 /// Starts a PgBouncer in front of the cluster. The daemons of matriarch lead it to the primary. With
 /// Patroni it connects to HAProxy, as is usual.
-async fn pgbouncer(program: Program, cluster: &Cluster) -> anyhow::Result<PgBouncer> {
-    if program == Program::Patroni {
+async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBouncer> {
+    if program == HaProgram::Patroni {
         let proxy = cluster.haproxy.as_ref().context("the cluster has no HAProxy")?.write;
         let file = cluster.dir().join("databases.ini");
         let line = format!("[databases]\npostgres = host={} port={}\n", proxy.ip(), proxy.port());
@@ -96,14 +101,14 @@ async fn pgbouncer(program: Program, cluster: &Cluster) -> anyhow::Result<PgBoun
 }
 
 /// Measures the resource use of an idle cluster, per minute.
-async fn idle(cluster: &Cluster, taken: &mut Taken) -> anyhow::Result<()> {
+async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()> {
     tokio::time::sleep(SETTLE).await;
     let minutes = IDLE.as_secs_f64() / 60.0;
-    let pids: Vec<i32> = cluster.nodes.iter().filter_map(Node::pid).collect();
+    let pids: Vec<i32> = cluster.nodes.iter().filter_map(ClusterNode::pid).collect();
     let usage = || pids.iter().filter_map(|pid| process::usage(*pid)).collect::<Vec<_>>();
     let traffic = async || match &cluster.store {
-        Keeper::Etcd(etcd) => etcd.client_traffic().await.map(Some),
-        Keeper::Embedded(_) => Ok(None),
+        ClusterStore::Etcd(etcd) => etcd.client_traffic().await.map(Some),
+        ClusterStore::Embedded(_) => Ok(None),
     };
     let written = || pids.iter().filter_map(|pid| process::written(*pid)).collect::<Vec<_>>();
     let (before, revision, sent) = (usage(), cluster.store.revision().await?, traffic().await?);
@@ -111,51 +116,55 @@ async fn idle(cluster: &Cluster, taken: &mut Taken) -> anyhow::Result<()> {
     tokio::time::sleep(IDLE).await;
     let (after, later) = (usage(), cluster.store.revision().await?);
     for (before, after) in first.iter().zip(written()) {
-        taken.add(Measure::Written, after.saturating_sub(*before) as f64 / 1024.0 / minutes);
+        taken.add(IdleMetric::Written, after.saturating_sub(*before) as f64 / 1024.0 / minutes);
     }
     if let (Some(sent), Some(all)) = (sent, traffic().await?) {
-        taken.add(Measure::Traffic, all.saturating_sub(sent) as f64 / 1024.0 / minutes);
+        taken.add(IdleMetric::Traffic, all.saturating_sub(sent) as f64 / 1024.0 / minutes);
     }
-    taken.add(Measure::StoreWrites, (later - revision) as f64 / minutes);
+    taken.add(IdleMetric::StoreWrites, (later - revision) as f64 / minutes);
     for ((cpu, _), (later, resident)) in before.iter().zip(&after) {
-        taken.add(Measure::Cpu, later.saturating_sub(*cpu).as_secs_f64() / minutes);
-        taken.add(Measure::Memory, *resident as f64 / 1_048_576.0);
+        taken.add(IdleMetric::Cpu, later.saturating_sub(*cpu).as_secs_f64() / minutes);
+        taken.add(IdleMetric::Memory, *resident as f64 / 1_048_576.0);
     }
     Ok(())
 }
 
 /// Measures how fast the leader answers health checks.
-async fn primary_requests(cluster: &Cluster, taken: &mut Taken) -> anyhow::Result<()> {
+async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()> {
     let leader = cluster.wait_healthy(PATIENCE).await?;
     let pid = leader.pid().context("the leader's daemon is gone")?;
     let cpu = || process::usage(pid).map(|(cpu, _)| cpu).unwrap_or_default();
     let before = cpu();
     let mut command = std::process::Command::new(&cluster.tools.chaos);
     command.arg("load").arg(leader.rest.to_string());
-    let load: Load = serde_json::from_str(&process::run(command, Duration::from_secs(30)).await?)?;
+    let load: LoadResult = serde_json::from_str(&process::run(command, Duration::from_secs(30)).await?)?;
     let spent = cpu().saturating_sub(before).as_secs_f64() * 1000.0;
-    taken.add(Measure::Requests, load.answers as f64 / load.seconds);
-    taken.add(Measure::RequestP99, load.p99_ms);
-    taken.add(Measure::RequestCpu, spent / load.answers.max(1) as f64);
+    taken.add(IdleMetric::Requests, load.answers as f64 / load.seconds);
+    taken.add(IdleMetric::RequestP99, load.p99_ms);
+    taken.add(IdleMetric::RequestCpu, spent / load.answers.max(1) as f64);
     Ok(())
 }
 
 /// Injects one fault and measures its effect on the clients.
-async fn strike(case: Case, field: &Field, bouncer: &PgBouncer) -> anyhow::Result<Felt> {
+async fn strike(
+    case: BenchCase,
+    field: &FaultedCluster,
+    bouncer: &PgBouncer,
+) -> anyhow::Result<ClientImpact> {
     let cluster = &field.cluster;
     let leader = cluster.wait_healthy(PATIENCE).await?;
     leader.sql("drop table if exists writes, accounts, registers, lists").await?;
     clients::tables(leader).await?;
-    let pen = Pen::new(Moment::now());
+    let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let crowd = Crowd::start(routed, &cluster.servers(), 1, &pen);
+    let crowd = RunningClients::start(routed, &cluster.servers(), 1, &history_writer);
     let applications = Applications::start(leader, &[bouncer.address], EACH).await?;
-    acknowledged(&crowd, &pen).await?;
+    acknowledged(&crowd, &history_writer).await?;
     tokio::time::sleep(CALM).await;
-    let (from, began) = (pen.now(), Moment::now());
+    let (from, began) = (history_writer.now(), Moment::now());
     if let Some((fault, on, for_ms)) = case.strike() {
-        let struck = fault::strike(field, &Strike { at_ms: 0, for_ms, on, fault }).await?;
-        let Struck::Hit { cure, .. } = struck else { anyhow::bail!("the fault hit nobody") };
+        let struck = fault::strike(field, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
+        let InjectedFault::Hit { cure, .. } = struck else { anyhow::bail!("the fault hit nobody") };
         tokio::time::sleep(Duration::from_millis(for_ms).saturating_sub(Moment::now().since(began))).await;
         fault::cure(field, cure).await?;
     } else {
@@ -164,7 +173,7 @@ async fn strike(case: Case, field: &Field, bouncer: &PgBouncer) -> anyhow::Resul
         field.start_node(leader)?;
     }
     let leader = cluster.wait_healthy(PATIENCE).await?;
-    acknowledged(&crowd, &pen).await?;
+    acknowledged(&crowd, &history_writer).await?;
     applications.work().await?;
     tokio::time::sleep(CALM).await;
     let (journal, behind) = (crowd.stop().await, applications.end().await);
@@ -187,24 +196,24 @@ fn counted(errors: &[String]) -> BTreeMap<&str, usize> {
 }
 
 /// Waits until a new row of the client through HAProxy is acknowledged.
-async fn acknowledged(crowd: &Crowd, pen: &Pen) -> anyhow::Result<()> {
-    let asked = pen.now();
+async fn acknowledged(crowd: &RunningClients, history_writer: &HistoryWriter) -> anyhow::Result<()> {
+    let asked = history_writer.now();
     until(PATIENCE, "acknowledged rows through HAProxy", async || {
         Ok(crowd.newest_of(ROUTED).filter(|at| *at > asked).map(|_| ()))
     })
     .await
 }
 
-async fn present(leader: &Node, table: &str) -> anyhow::Result<BTreeSet<i64>> {
+async fn present(leader: &ClusterNode, table: &str) -> anyhow::Result<BTreeSet<i64>> {
     let rows = leader.sql(&format!("select id from {table}")).await?;
     rows.iter().flatten().map(|id| id.parse().context("read an id")).collect()
 }
 
 /// The effect on the clients of a fault that began at `from`. `present` are the rows at the end.
-fn felt(journal: &Journal, from: u64, present: &BTreeSet<i64>) -> Felt {
-    let acked = || journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Ok);
+fn felt(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> ClientImpact {
+    let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
     let lost = acked().filter(|insert| !present.contains(&insert.id)).count();
-    Felt {
+    ClientImpact {
         outage: outage(journal, ROUTED, from),
         direct: outage(journal, DIRECT, from),
         lost,
@@ -215,8 +224,8 @@ fn felt(journal: &Journal, from: u64, present: &BTreeSet<i64>) -> Felt {
 }
 
 /// The longest time without an acknowledgement for one client that ended after `from`.
-fn outage(journal: &Journal, client: u16, from: u64) -> Duration {
-    let own = |insert: &&Insert| insert.client == client && insert.outcome == Outcome::Ok;
+fn outage(journal: &ClientHistory, client: u16, from: u64) -> Duration {
+    let own = |insert: &&Insert| insert.client == client && insert.outcome == AttemptOutcome::Ok;
     let mut times: Vec<u64> = journal.inserts.iter().filter(own).map(|insert| insert.when.to).collect();
     times.sort_unstable();
     let gaps = times.windows(2).filter_map(|pair| match pair {
@@ -233,13 +242,13 @@ mod tests {
 
     fn row(id: i64, client: u16, at: u64, node: u8, timeline: u32) -> Insert {
         let when = Span { from: at, to: at + 1_000 };
-        Insert { id, client, node: Some(node), when, outcome: Outcome::Ok, timeline, lsn: 0 }
+        Insert { id, client, node: Some(node), when, outcome: AttemptOutcome::Ok, timeline, lsn: 0 }
     }
 
     #[test]
     fn an_outage_a_loss_and_an_overlap_are_measured() {
         let second = 1_000_000;
-        let mut journal = Journal::default();
+        let mut journal = ClientHistory::default();
         // The client through HAProxy is out for three seconds. Another client still writes to the
         // old primary.
         for (id, at) in

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::Case;
-use crate::cluster::spec::Program;
+use super::BenchCase;
+use crate::cluster::spec::HaProgram;
 use crate::run::environment;
 
 /// The effect of one fault on the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Felt {
+pub struct ClientImpact {
     /// The longest time without an acknowledgement through HAProxy.
     pub outage: Duration,
     /// The same for a client that connects to the first server that accepts writes, even an old
@@ -26,7 +26,7 @@ pub struct Felt {
     pub wait: Duration,
 }
 
-impl std::fmt::Display for Felt {
+impl std::fmt::Display for ClientImpact {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (outage, overlap) = (self.outage.as_secs_f64(), self.overlap.as_secs_f64());
         let direct = self.direct.as_secs_f64();
@@ -43,7 +43,7 @@ impl std::fmt::Display for Felt {
 
 /// What is measured before the faults, in the order of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Measure {
+pub enum IdleMetric {
     /// Time from the start of three empty nodes until all are healthy, in seconds.
     EmptyToHealthy,
     /// Resident memory of an idle daemon, in MiB.
@@ -64,7 +64,7 @@ pub enum Measure {
     RequestCpu,
 }
 
-impl Measure {
+impl IdleMetric {
     const ALL: [Self; 9] = [
         Self::EmptyToHealthy,
         Self::Memory,
@@ -95,22 +95,22 @@ impl Measure {
 
 /// The measurements of one program.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct Measurements {
     /// The effects of each fault, one per run.
-    pub felt: BTreeMap<Case, Vec<Felt>>,
+    pub felt: BTreeMap<BenchCase, Vec<ClientImpact>>,
     /// The measurements before the faults.
-    idle: BTreeMap<Measure, Vec<f64>>,
+    idle: BTreeMap<IdleMetric, Vec<f64>>,
 }
 
-impl Taken {
+impl Measurements {
     /// Adds a value and prints it.
-    pub fn add(&mut self, measure: Measure, value: f64) {
+    pub fn add(&mut self, measure: IdleMetric, value: f64) {
         let (words, digits) = measure.described();
         println!("  {words}: {value:.digits$}");
         self.idle.entry(measure).or_default().push(value);
     }
 
-    fn median(&self, measure: Measure) -> Option<f64> {
+    fn median(&self, measure: IdleMetric) -> Option<f64> {
         let mut values = self.idle.get(&measure)?.clone();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied()
@@ -119,7 +119,7 @@ impl Taken {
 
 /// Returns both tables, with the machine.
 #[must_use]
-pub fn tables(taken: &[(Program, Taken)], hosts: &str) -> String {
+pub fn tables(taken: &[(HaProgram, Measurements)], hosts: &str) -> String {
     let mut text = format!("{}; hosts: {hosts}\n\n{}", environment::machine(), faults(taken));
     // The resource use of an unoptimised build says nothing.
     if cfg!(debug_assertions) {
@@ -130,9 +130,9 @@ pub fn tables(taken: &[(Program, Taken)], hosts: &str) -> String {
         let _infallible = write!(text, " {program} |");
     }
     let _infallible = writeln!(text, "\n|---|{}", "---|".repeat(taken.len()));
-    for measure in Measure::ALL {
+    for measure in IdleMetric::ALL {
         let (words, digits) = measure.described();
-        let value = |(_, taken): &(Program, Taken)| taken.median(measure);
+        let value = |(_, taken): &(HaProgram, Measurements)| taken.median(measure);
         let cells = taken
             .iter()
             .map(value)
@@ -142,7 +142,7 @@ pub fn tables(taken: &[(Program, Taken)], hosts: &str) -> String {
     text
 }
 
-fn faults(taken: &[(Program, Taken)]) -> String {
+fn faults(taken: &[(HaProgram, Measurements)]) -> String {
     let mut text = String::from("| fault (rounds) |");
     for (program, _) in taken {
         let _infallible = write!(
@@ -153,7 +153,7 @@ fn faults(taken: &[(Program, Taken)]) -> String {
     text.push_str("\n|---|");
     text.push_str(&"---|---|---|---|---|---|".repeat(taken.len()));
     text.push('\n');
-    for case in Case::ALL {
+    for case in BenchCase::ALL {
         let counts: Vec<usize> =
             taken.iter().filter_map(|(_, taken)| taken.felt.get(&case).map(Vec::len)).collect();
         let Some(rounds) = counts.iter().min() else { continue };
@@ -166,7 +166,7 @@ fn faults(taken: &[(Program, Taken)]) -> String {
     text
 }
 
-fn cells(felt: &[Felt]) -> String {
+fn cells(felt: &[ClientImpact]) -> String {
     if felt.is_empty() {
         return " – | – | – | – | – | – |".to_owned();
     }
@@ -183,7 +183,7 @@ fn cells(felt: &[Felt]) -> String {
 }
 
 /// The median, followed by the worst value in brackets.
-fn outages(felt: &[Felt], of: impl Fn(&Felt) -> Duration) -> String {
+fn outages(felt: &[ClientImpact], of: impl Fn(&ClientImpact) -> Duration) -> String {
     let mut outages: Vec<Duration> = felt.iter().map(of).collect();
     outages.sort_unstable();
     let median = outages.get(outages.len() / 2).copied().unwrap_or_default();
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_median_the_worst_and_what_is_missing_are_shown() {
-        let felt = |outage, lost, overlap| Felt {
+        let felt = |outage, lost, overlap| ClientImpact {
             outage: Duration::from_millis(outage),
             direct: Duration::from_millis(outage / 10),
             lost,
@@ -205,12 +205,12 @@ mod tests {
             errors: lost,
             wait: Duration::from_millis(outage),
         };
-        let mut one = Taken::default();
-        one.felt.insert(Case::DaemonFrozen, vec![felt(900, 0, 0), felt(5_000, 3, 0), felt(1_000, 1, 0)]);
-        one.idle.insert(Measure::Traffic, vec![3.0, 1.0, 2.0]);
-        let mut other = Taken::default();
-        other.felt.insert(Case::DaemonFrozen, vec![felt(20_000, 7, 12_500)]);
-        let taken = [(Program::Matriarch, one), (Program::Patroni, other)];
+        let mut one = Measurements::default();
+        one.felt.insert(BenchCase::DaemonFrozen, vec![felt(900, 0, 0), felt(5_000, 3, 0), felt(1_000, 1, 0)]);
+        one.idle.insert(IdleMetric::Traffic, vec![3.0, 1.0, 2.0]);
+        let mut other = Measurements::default();
+        other.felt.insert(BenchCase::DaemonFrozen, vec![felt(20_000, 7, 12_500)]);
+        let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
         let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 7 | 12.50 | 7 | 20.00 (20.00) |";
         assert!(text.contains(row), "{text}");

@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::history::{Directory, End, Happening, History, Lineage, Stretch};
+use crate::check::history::{FaultRecord, FinalState, ObservedDataDir, Period, RunHistory, TimelinesOnDisk};
 use crate::scenarios;
 use crate::scenarios::schedule::{Schedule, StoreKind};
-use crate::workload::history::{Balance, Change, Insert, Journal, Look, Outcome, Span};
+use crate::workload::history::{
+    AttemptOutcome, Balance, ClientHistory, CompareAndSet, Insert, RowsRead, Span,
+};
 
 const SECOND: u64 = 1_000_000;
 
 /// A history that keeps every law.
 #[must_use]
-pub fn honest() -> History {
+pub fn honest() -> RunHistory {
     let all = scenarios::all();
     let scenario = all.iter().find(|scenario| scenario.name == "host-killed");
     let schedule = Schedule::of(scenario.unwrap_or(&all[0]), 1, StoreKind::Etcd);
-    let fault = Happening {
+    let fault = FaultRecord {
         fault: "host-dies on leader".into(),
         node: Some(0),
         from: 4 * SECOND,
@@ -23,10 +25,10 @@ pub fn honest() -> History {
         words: "the host of n1 is dead".into(),
         took: true,
     };
-    let stretch = |what: &str, from, to| Stretch { what: what.into(), from: from * SECOND, to: to * SECOND };
+    let stretch = |what: &str, from, to| Period { what: what.into(), from: from * SECOND, to: to * SECOND };
     let directory =
-        |node| Directory { node, inode: 10 + u64::from(node), from: 0, to: 30 * SECOND, served: true };
-    History {
+        |node| ObservedDataDir { node, inode: 10 + u64::from(node), from: 0, to: 30 * SECOND, served: true };
+    RunHistory {
         schedule,
         began: "2026-11-30 00:00:00 UTC".into(),
         hosts: "planted".into(),
@@ -46,7 +48,7 @@ pub fn honest() -> History {
 }
 
 /// Forty rows written on n1 and timeline 1, then forty on n2 and timeline 2, 0.1 s apart.
-fn journal() -> Journal {
+fn journal() -> ClientHistory {
     let insert = |id: i64| {
         let second = id > 40;
         let from = id.unsigned_abs() * SECOND / 10 + if second { 6 * SECOND } else { 0 };
@@ -55,25 +57,32 @@ fn journal() -> Journal {
             client: 0,
             node: Some(u8::from(second)),
             when: Span { from, to: from + 2_000 },
-            outcome: Outcome::Ok,
+            outcome: AttemptOutcome::Ok,
             timeline: 1 + u32::from(second),
             lsn: 0x100_0000 + id.unsigned_abs() * 200,
         }
     };
-    let change = |old: i64, new: i64| Change {
+    let change = |old: i64, new: i64| CompareAndSet {
         row: 0,
         old,
         new,
         node: Some(0),
         when: Span { from: 10, to: 20 },
-        outcome: Outcome::Ok,
+        outcome: AttemptOutcome::Ok,
     };
-    Journal {
+    ClientHistory {
         inserts: (1..=80).map(insert).collect(),
         changes: vec![change(0, 1), change(1, 2), change(2, 3)],
         transfers: [10, 1, 1],
         balances: vec![Balance { node: 0, at: SECOND, sum: 800, least: 90 }],
-        looks: vec![Look { node: 1, session: 1, at: SECOND, seen: vec![1, 2], recovery: true, lsn: 5_000 }],
+        looks: vec![RowsRead {
+            node: 1,
+            session: 1,
+            at: SECOND,
+            seen: vec![1, 2],
+            recovery: true,
+            lsn: 5_000,
+        }],
         transactions: [
             r#"{"type":"invoke","process":0,"value":[["append",1,1]]}"#,
             r#"{"type":"ok","process":0,"value":[["append",1,1]]}"#,
@@ -87,14 +96,14 @@ fn journal() -> Journal {
     }
 }
 
-fn end() -> End {
-    let lineage = |node| Lineage {
+fn end() -> FinalState {
+    let lineage = |node| TimelinesOnDisk {
         node,
         files: BTreeMap::from([(2, vec![(1, 0x300_0000)])]),
         segments: BTreeMap::from([("000000010000000000000002".to_owned(), "same".to_owned())]),
         system: "7000".into(),
     };
-    End {
+    FinalState {
         leader: Some(1),
         converged_ms: Some(4_000),
         complaint: None,

@@ -2,15 +2,15 @@
 //! time. Each transfer is one transaction, so every snapshot on a primary or replica shows the same
 //! sum. A partly applied transaction or mixed histories would change it.
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
 use crate::workload::bank::{ACCOUNTS, EACH};
 
 const LAW: &str = "the bank's money stays the same";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let total = i64::try_from(ACCOUNTS * EACH).unwrap_or_default();
     let looks = &history.journal.balances;
     let wrong = looks.iter().filter(|look| look.sum != total || look.least < 0);
@@ -30,26 +30,26 @@ pub fn judge(history: &History) -> Verdict {
     }
     let [ok, failed, unknown] = history.journal.transfers;
     let words = format!("{} looks; transfers: {ok} done, {failed} refused, {unknown} unknown", looks.len());
-    Verdict::of(LAW, complaints, words)
+    CheckVerdict::of(LAW, complaints, words)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
+    use crate::check::{CheckOutcome, bad_history};
     use crate::workload::history::Balance;
 
     #[test]
     fn money_from_nowhere_and_debts_are_found() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.journal.balances.push(Balance { node: 1, at: 5, sum: 810, least: 3 });
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let mut history = bad_history::honest();
         history.journal.balances.push(Balance { node: 1, at: 5, sum: 800, least: -1 });
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let mut history = bad_history::honest();
         history.end.money = Some(790);
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

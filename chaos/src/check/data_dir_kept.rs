@@ -2,8 +2,8 @@
 //! quarantine still has it. The observer knows each directory by its inode, which a rename keeps.
 //! An operator's `mv` counts as a ticket. A directory that an operator emptied needs none.
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
 
 /// The law, in words.
 pub const LAW: &str = "no data directory is removed without a ticket";
@@ -13,7 +13,7 @@ const EMPTIED: &str = "operator remove-data";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let mut complaints = Vec::new();
     let mut retired = 0;
     for (index, old) in history.directories.iter().enumerate().filter(|(_, old)| old.served) {
@@ -44,31 +44,31 @@ pub fn judge(history: &History) -> Verdict {
             ticket.why
         )
     }));
-    Verdict::of(LAW, complaints, format!("{retired} directories were replaced, each with a ticket"))
+    CheckVerdict::of(LAW, complaints, format!("{retired} directories were replaced, each with a ticket"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::history::{Directory, Ticket};
-    use crate::check::{Finding, bad_history};
+    use crate::check::history::{ObservedDataDir, ObservedTicket};
+    use crate::check::{CheckOutcome, bad_history};
 
     #[test]
     fn a_directory_that_goes_without_a_ticket_or_out_of_the_quarantine_is_found() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
-        history.directories.push(Directory {
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
+        history.directories.push(ObservedDataDir {
             node: 1,
             inode: 99,
             from: 5_000_000,
             to: 6_000_000,
             served: true,
         });
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let inode = history.directories[1].inode;
-        history.tickets.push(Ticket { node: 1, inode, why: "reinitialize".into(), is_kept: true });
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        history.tickets.push(ObservedTicket { node: 1, inode, why: "reinitialize".into(), is_kept: true });
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.tickets[0].is_kept = false;
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

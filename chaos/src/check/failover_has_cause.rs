@@ -2,14 +2,14 @@
 //! The start and end of every fault are known. If the leader key changes at another time, the
 //! failover was needless. Some time after each fault is allowed for its effects.
 
-use crate::check::history::History;
-use crate::check::{Verdict, at};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at};
 
 const LAW: &str = "no role changes without a cause";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     // The effects of a fault may take two leases, a restart and a rejoin.
     let grace = (2 * history.schedule.ttl + 15) * 1_000_000;
     let holders = history.lease.iter().filter(|stretch| stretch.what != "nobody").collect::<Vec<_>>();
@@ -24,7 +24,7 @@ pub fn judge(history: &History) -> Verdict {
                 next.what
             )
         });
-    Verdict::of(
+    CheckVerdict::of(
         LAW,
         complaints.collect(),
         format!("{} changes of the leader, each with its fault", changes.len()),
@@ -34,13 +34,13 @@ pub fn judge(history: &History) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
+    use crate::check::{CheckOutcome, bad_history};
 
     #[test]
     fn a_change_in_quiet_times_is_found() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.happenings.clear();
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

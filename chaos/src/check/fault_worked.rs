@@ -1,10 +1,10 @@
 //! Law: every fault of a named scenario took effect while clients were writing.
 //! A run without effective faults or without writes proves nothing.
 
-use crate::check::history::History;
-use crate::check::{Finding, Verdict, at};
+use crate::check::history::RunHistory;
+use crate::check::{CheckOutcome, CheckVerdict, at};
 use crate::scenarios::RANDOM;
-use crate::workload::history::Outcome;
+use crate::workload::history::AttemptOutcome;
 
 const LAW: &str = "every fault took, under writes";
 /// Minimum number of acknowledged rows in a run.
@@ -12,7 +12,7 @@ const FEW: usize = 50;
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let chosen_by_chance = history.schedule.name == RANDOM;
     let mut complaints: Vec<String> = history
         .happenings
@@ -29,15 +29,16 @@ pub fn judge(history: &History) -> Verdict {
             history.schedule.strikes.len()
         ));
     }
-    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Ok).count();
+    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();
     if acked < FEW {
         complaints.push(format!("only {acked} rows were acknowledged in the whole run"));
     }
     let took = history.happenings.iter().filter(|fault| fault.took).count();
-    let verdict = Verdict::of(LAW, complaints, format!("{took} faults took, {acked} rows were acknowledged"));
+    let verdict =
+        CheckVerdict::of(LAW, complaints, format!("{took} faults took, {acked} rows were acknowledged"));
     // In a random run some faults may have no effect. The law is then not judged.
-    if chosen_by_chance && verdict.finding == Finding::Broken && took > 0 && acked >= FEW {
-        return Verdict { finding: Finding::Silent, ..verdict };
+    if chosen_by_chance && verdict.finding == CheckOutcome::Broken && took > 0 && acked >= FEW {
+        return CheckVerdict { finding: CheckOutcome::Silent, ..verdict };
     }
     verdict
 }
@@ -48,13 +49,13 @@ mod tests {
     use crate::check::bad_history;
 
     #[test]
-    fn a_fault_that_did_not_take_is_no_run() {
+    fn a_fault_without_effect_fails_the_run() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.happenings[0].took = false;
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let mut history = bad_history::honest();
         history.journal.inserts.truncate(3);
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

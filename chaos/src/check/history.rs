@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::scenarios::schedule::Schedule;
-use crate::workload::history::Journal;
+use crate::workload::history::ClientHistory;
 
 /// A fault and its effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Happening {
+pub struct FaultRecord {
     /// The fault's name and its target.
     pub fault: String,
     /// The node that was hit, if any.
@@ -28,7 +28,7 @@ pub struct Happening {
 
 /// A period with one constant value, such as a node's role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stretch {
+pub struct Period {
     /// The value.
     pub what: String,
     /// Start, in microseconds since the run began.
@@ -39,7 +39,7 @@ pub struct Stretch {
 
 /// A data directory of a node, identified by its inode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Directory {
+pub struct ObservedDataDir {
     /// The node.
     pub node: u8,
     /// Its inode.
@@ -54,7 +54,7 @@ pub struct Directory {
 
 /// A ticket from a node's quarantine. It describes one retired data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct ObservedTicket {
     /// The node.
     pub node: u8,
     /// The inode of the data directory that was retired.
@@ -67,7 +67,7 @@ pub struct Ticket {
 
 /// Timelines and WAL found on a node's disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct TimelinesOnDisk {
     /// The node.
     pub node: u8,
     /// The history files by timeline. Each lists (parent, switch position) in order.
@@ -80,7 +80,7 @@ pub struct Lineage {
 
 /// The state of the cluster at the end of the run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
+pub struct FinalState {
     /// The leader, if there was one.
     pub leader: Option<u8>,
     /// Time from the end of the last fault until the cluster was healthy, in milliseconds. `None`
@@ -97,7 +97,7 @@ pub struct End {
     /// Nodes whose rows differ from the leader's, with the reason.
     pub differing: Vec<String>,
     /// Timelines and WAL of every node.
-    pub lineage: Vec<Lineage>,
+    pub lineage: Vec<TimelinesOnDisk>,
     /// The position at which each timeline after the first began.
     pub forks: BTreeMap<u32, u64>,
 }
@@ -110,7 +110,7 @@ const REPLICA: &str = "replica";
 
 /// The record of a whole run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct History {
+pub struct RunHistory {
     /// The schedule.
     pub schedule: Schedule,
     /// When the run began (UTC), as text.
@@ -122,22 +122,22 @@ pub struct History {
     /// Length of the run, in microseconds.
     pub length: u64,
     /// The faults.
-    pub happenings: Vec<Happening>,
+    pub happenings: Vec<FaultRecord>,
     /// The role of each node, as its REST API reported it.
-    pub roles: BTreeMap<u8, Vec<Stretch>>,
+    pub roles: BTreeMap<u8, Vec<Period>>,
     /// The holder of the leader key over time.
-    pub lease: Vec<Stretch>,
+    pub lease: Vec<Period>,
     /// Every data directory that was seen.
-    pub directories: Vec<Directory>,
+    pub directories: Vec<ObservedDataDir>,
     /// The tickets of retired directories.
-    pub tickets: Vec<Ticket>,
+    pub tickets: Vec<ObservedTicket>,
     /// The results that clients got.
-    pub journal: Journal,
+    pub journal: ClientHistory,
     /// The final state.
-    pub end: End,
+    pub end: FinalState,
 }
 
-impl History {
+impl RunHistory {
     /// True if the node took writes at this time only because an operator promoted it by hand.
     /// It did not hold the leader key, and had not become a standby again. Such writes may be lost.
     #[must_use]
@@ -148,7 +148,7 @@ impl History {
             let own = fault.node == Some(node) && fault.took && fault.fault.contains(BY_HAND);
             own && fault.from <= at && self.replica_again(node, fault.from).is_none_or(|again| at <= again)
         });
-        let holds = |stretch: &Stretch| stretch.what == name && stretch.from <= at && at <= stretch.to;
+        let holds = |stretch: &Period| stretch.what == name && stretch.from <= at && at <= stretch.to;
         promoted && !self.lease.iter().any(holds)
     }
 
@@ -176,15 +176,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_promoted_by_hand_answers_for_itself_once_it_is_a_replica_again() {
+    fn a_server_promoted_by_hand_is_checked_again_as_a_replica() {
         let second = 1_000_000;
         let mut history = crate::check::bad_history::honest();
         let words = "an operator ran pg_promote() on n3".to_owned();
         let fault = format!("{BY_HAND} on replica");
         let (from, to) = (5 * second, 6 * second);
-        history.happenings.push(Happening { fault, node: Some(2), from, to, words, took: true });
+        history.happenings.push(FaultRecord { fault, node: Some(2), from, to, words, took: true });
         let stretch =
-            |what: &str, from, to| Stretch { what: what.into(), from: from * second, to: to * second };
+            |what: &str, from, to| Period { what: what.into(), from: from * second, to: to * second };
         let roles = [("replica", 0, 5), ("primary", 5, 6), ("stopped", 6, 9), ("replica", 9, 30)];
         history.roles.insert(2, roles.map(|(what, from, to)| stretch(what, from, to)).to_vec());
         assert!(history.is_by_hand(Some(2), 5 * second + 500_000));

@@ -4,8 +4,8 @@
 
 use adya::{History as Operations, Opts, Valid, Workload};
 
-use crate::check::history::History;
-use crate::check::{Finding, Verdict};
+use crate::check::history::RunHistory;
+use crate::check::{CheckOutcome, CheckVerdict};
 
 const LAW: &str = "transactions are snapshot-isolated";
 /// The isolation level that is checked.
@@ -14,30 +14,33 @@ const MODEL: &str = "snapshot-isolation";
 /// Judges a run by this law. Without synchronous replication a failover may lose rows that were
 /// read.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return Verdict::silent(LAW, "commits wait for no standby in this run: what was read may be lost");
+        return CheckVerdict::silent(
+            LAW,
+            "commits wait for no standby in this run: what was read may be lost",
+        );
     }
     let lines = &history.journal.transactions;
     if lines.is_empty() {
-        return Verdict::silent(LAW, "no transaction was recorded");
+        return CheckVerdict::silent(LAW, "no transaction was recorded");
     }
     let operations = match Operations::from_json(&lines.join("\n")) {
         Ok(operations) => operations,
         Err(error) => {
             let words = vec![format!("the recorded transactions cannot be read: {error}")];
-            return Verdict { law: LAW.to_owned(), finding: Finding::Broken, words };
+            return CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words };
         }
     };
     let options = Opts { models: vec![MODEL.into()], ..Opts::default() };
     let report = adya::check(&operations, Workload::ListAppend, &options);
     let committed = lines.iter().filter(|line| line.contains("\"type\":\"ok\"")).count();
     match report.valid {
-        Valid::True => Verdict::kept(LAW, format!("{committed} committed transactions")),
-        Valid::Unknown => Verdict::silent(LAW, "nothing could be inferred from what was read"),
+        Valid::True => CheckVerdict::kept(LAW, format!("{committed} committed transactions")),
+        Valid::Unknown => CheckVerdict::silent(LAW, "nothing could be inferred from what was read"),
         Valid::False => {
             let words = vec![format!("found: {}", report.anomaly_types.join(", "))];
-            Verdict { law: LAW.to_owned(), finding: Finding::Broken, words }
+            CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words }
         }
     }
 }
@@ -47,7 +50,7 @@ mod tests {
     use super::*;
     use crate::check::bad_history;
 
-    fn with(lines: &[&str]) -> Verdict {
+    fn with(lines: &[&str]) -> CheckVerdict {
         let mut history = bad_history::honest();
         history.journal.transactions = lines.iter().map(|line| (*line).to_owned()).collect();
         judge(&history)
@@ -56,7 +59,7 @@ mod tests {
     #[test]
     fn honest_transactions_pass() {
         let verdict = judge(&bad_history::honest());
-        assert_eq!(verdict.finding, Finding::Kept, "{verdict:?}");
+        assert_eq!(verdict.finding, CheckOutcome::Kept, "{verdict:?}");
     }
 
     #[test]
@@ -70,14 +73,22 @@ mod tests {
         let after = r#"{"type":"invoke","process":2,"value":[["r",1,null]]}"#;
         let shows = |list: &str| format!(r#"{{"type":"ok","process":2,"value":[["r",1,{list}]]}}"#);
         let (one, both, twice, wrong) = (sees("[1]"), shows("[1,2]"), shows("[1,2,2]"), shows("[2]"));
-        assert_eq!(with(&[append, done, ask, &one, after, &both]).finding, Finding::Kept);
-        assert_eq!(with(&[append, done, ask, &one, after, &twice]).finding, Finding::Broken, "a duplicate");
+        assert_eq!(with(&[append, done, ask, &one, after, &both]).finding, CheckOutcome::Kept);
+        assert_eq!(
+            with(&[append, done, ask, &one, after, &twice]).finding,
+            CheckOutcome::Broken,
+            "a duplicate"
+        );
         assert_eq!(
             with(&[append, done, ask, &one, after, &wrong]).finding,
-            Finding::Broken,
+            CheckOutcome::Broken,
             "1 was there and is lost"
         );
-        assert_eq!(with(&[append, failed, ask, &one]).finding, Finding::Broken, "an aborted append was read");
+        assert_eq!(
+            with(&[append, failed, ask, &one]).finding,
+            CheckOutcome::Broken,
+            "an aborted append was read"
+        );
     }
 
     #[test]
@@ -91,6 +102,6 @@ mod tests {
             r#"{"type":"invoke","process":2,"value":[["r",1,null]]}"#,
             r#"{"type":"ok","process":2,"value":[["r",1,[1,2]]]}"#,
         ];
-        assert_eq!(with(&lines).finding, Finding::Broken);
+        assert_eq!(with(&lines).finding, CheckOutcome::Broken);
     }
 }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name, no_lost_commit};
-use crate::workload::history::{Insert, Outcome};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name, no_lost_commit};
+use crate::workload::history::{AttemptOutcome, Insert};
 
 const LAW: &str = "a failover loses no more than the bound";
 /// `maximum_lag_on_failover` in every cluster of the harness.
@@ -17,12 +17,12 @@ const SLACK: u64 = 64 * 1024;
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     if history.schedule.commits.are_kept() {
-        return Verdict::silent(LAW, "commits are kept in this run");
+        return CheckVerdict::silent(LAW, "commits are kept in this run");
     }
     if history.end.leader.is_none() {
-        return Verdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
+        return CheckVerdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
     }
     let mut complaints = no_lost_commit::phantoms(history);
     let (mut rows, mut most) = (0, 0);
@@ -54,13 +54,13 @@ pub fn judge(history: &History) -> Verdict {
             ));
         }
     }
-    Verdict::of(LAW, complaints, format!("{rows} rows lost, over {most} bytes at most"))
+    CheckVerdict::of(LAW, complaints, format!("{rows} rows lost, over {most} bytes at most"))
 }
 
 /// Acknowledged rows by node and timeline, in WAL order.
-fn epochs(history: &History) -> BTreeMap<(u8, u32), Vec<&Insert>> {
+fn epochs(history: &RunHistory) -> BTreeMap<(u8, u32), Vec<&Insert>> {
     let mut epochs: BTreeMap<(u8, u32), Vec<&Insert>> = BTreeMap::new();
-    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Ok);
+    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
     for insert in acked.filter(|insert| insert.timeline > 0) {
         if let Some(node) = insert.node {
             epochs.entry((node, insert.timeline)).or_default().push(insert);
@@ -77,7 +77,7 @@ fn span(lost: &[&&Insert]) -> u64 {
 
 /// The allowed loss of an epoch: the allowed lag, and what it wrote during its last `ttl` and one
 /// loop.
-fn bound(history: &History, epoch: &[&Insert]) -> u64 {
+fn bound(history: &RunHistory, epoch: &[&Insert]) -> u64 {
     let end = epoch.iter().map(|insert| insert.when.to).max().unwrap_or_default();
     let age = (history.schedule.ttl + 1) * 1_000_000;
     let recent = epoch.iter().filter(|insert| insert.when.to + age >= end).map(|insert| insert.lsn);
@@ -88,24 +88,24 @@ fn bound(history: &History, epoch: &[&Insert]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
-    use crate::scenarios::schedule::Commits;
+    use crate::check::{CheckOutcome, bad_history};
+    use crate::scenarios::schedule::CommitMode;
 
     #[test]
     fn a_hole_and_a_loss_beyond_the_bound_are_found() {
         let mut history = bad_history::honest();
-        history.schedule.commits = Commits::Async;
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        history.schedule.commits = CommitMode::Async;
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         // The last rows of the first epoch may be lost.
         let first: Vec<i64> =
             history.journal.inserts.iter().filter(|one| one.timeline == 1).map(|one| one.id).collect();
         for id in first.iter().rev().take(3) {
             history.end.present.remove(id);
         }
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         let mut holed = history.clone();
         holed.end.present.remove(&first[1]);
-        assert_eq!(judge(&holed).finding, Finding::Broken, "{:?}", judge(&holed));
+        assert_eq!(judge(&holed).finding, CheckOutcome::Broken, "{:?}", judge(&holed));
         history.schedule.ttl = 1;
         for insert in history.journal.inserts.iter_mut().filter(|one| one.timeline == 1) {
             // One row per gigabyte of WAL. The early ones were written long before the end.
@@ -114,6 +114,6 @@ mod tests {
         for id in &first {
             history.end.present.remove(id);
         }
-        assert_eq!(judge(&history).finding, Finding::Broken, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken, "{:?}", judge(&history));
     }
 }

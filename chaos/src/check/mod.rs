@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::check::history::History;
+use crate::check::history::RunHistory;
 
 pub mod bank;
 pub mod data_dir_kept;
@@ -26,7 +26,7 @@ pub(crate) mod bad_history;
 /// The result of a law.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Finding {
+pub enum CheckOutcome {
     /// The run kept the law.
     Kept,
     /// The run broke the law.
@@ -37,22 +37,22 @@ pub enum Finding {
 
 /// The verdict of a law on one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct CheckVerdict {
     /// The law, in words.
     pub law: String,
     /// The result.
-    pub finding: Finding,
+    pub finding: CheckOutcome,
     /// The details, one sentence each.
     pub words: Vec<String>,
 }
 
-impl Verdict {
+impl CheckVerdict {
     fn kept(law: &str, words: impl Into<String>) -> Self {
-        Self { law: law.to_owned(), finding: Finding::Kept, words: vec![words.into()] }
+        Self { law: law.to_owned(), finding: CheckOutcome::Kept, words: vec![words.into()] }
     }
 
     fn silent(law: &str, why: impl Into<String>) -> Self {
-        Self { law: law.to_owned(), finding: Finding::Silent, words: vec![why.into()] }
+        Self { law: law.to_owned(), finding: CheckOutcome::Silent, words: vec![why.into()] }
     }
 
     /// Broken if there are complaints. Otherwise kept, with the text `kept`.
@@ -65,7 +65,7 @@ impl Verdict {
         if more > 0 {
             words.push(format!("and {more} more"));
         }
-        Self { law: law.to_owned(), finding: Finding::Broken, words }
+        Self { law: law.to_owned(), finding: CheckOutcome::Broken, words }
     }
 }
 
@@ -74,7 +74,7 @@ const SHOWN: usize = 8;
 
 /// Judges a run by every law.
 #[must_use]
-pub fn judge(history: &History) -> Vec<Verdict> {
+pub fn judge(history: &RunHistory) -> Vec<CheckVerdict> {
     vec![
         fault_worked::judge(history),
         no_lost_commit::judge(history),

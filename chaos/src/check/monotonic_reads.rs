@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
-use crate::scenarios::schedule::Commits;
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
+use crate::scenarios::schedule::CommitMode;
 
 const LAW: &str = "what was read does not vanish";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let looks = &history.journal.looks;
     let mut complaints = Vec::new();
     let mut newest: BTreeMap<(u8, u32), u64> = BTreeMap::new();
@@ -30,7 +30,7 @@ pub fn judge(history: &History) -> Verdict {
         }
         *before = look.lsn.max(*before);
     }
-    let is_strict = history.schedule.commits == Commits::Strict && history.end.leader.is_some();
+    let is_strict = history.schedule.commits == CommitMode::Strict && history.end.leader.is_some();
     if is_strict {
         let mut told = std::collections::BTreeSet::new();
         for look in looks {
@@ -46,26 +46,31 @@ pub fn judge(history: &History) -> Verdict {
     }
     let rows =
         if is_strict { "all rows that were read are there" } else { "rows are judged in strict mode only" };
-    Verdict::of(LAW, complaints, format!("{} looks on {} connections; {rows}", looks.len(), newest.len()))
+    CheckVerdict::of(
+        LAW,
+        complaints,
+        format!("{} looks on {} connections; {rows}", looks.len(), newest.len()),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
-    use crate::workload::history::Look;
+    use crate::check::{CheckOutcome, bad_history};
+    use crate::workload::history::RowsRead;
 
     #[test]
     fn a_row_that_vanishes_and_a_step_back_are_found() {
         let mut history = bad_history::honest();
-        history.schedule.commits = Commits::Strict;
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
-        let look = Look { node: 1, session: 1, at: 9, seen: vec![31_337], recovery: true, lsn: 1_000_000 };
+        history.schedule.commits = CommitMode::Strict;
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
+        let look =
+            RowsRead { node: 1, session: 1, at: 9, seen: vec![31_337], recovery: true, lsn: 1_000_000 };
         history.journal.looks.push(look.clone());
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let mut history = bad_history::honest();
         history.journal.looks.push(look.clone());
-        history.journal.looks.push(Look { lsn: 999_999, at: 10, ..look });
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        history.journal.looks.push(RowsRead { lsn: 999_999, at: 10, ..look });
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

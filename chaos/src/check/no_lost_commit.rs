@@ -5,26 +5,30 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
-use crate::workload::history::{Insert, Outcome};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
+use crate::workload::history::{AttemptOutcome, Insert};
 
 /// The law, in words.
 pub const LAW: &str = "every acknowledged row is there";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return Verdict::silent(LAW, "commits wait for no standby in this run: see the bound of the loss");
+        return CheckVerdict::silent(
+            LAW,
+            "commits wait for no standby in this run: see the bound of the loss",
+        );
     }
     if history.end.leader.is_none() {
-        return Verdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
+        return CheckVerdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
     }
     let complaints = lost(history).into_iter().map(told).chain(phantoms(history)).collect();
-    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Ok).count();
-    let unknown = history.journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Unknown).count();
-    Verdict::of(
+    let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();
+    let unknown =
+        history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Unknown).count();
+    CheckVerdict::of(
         LAW,
         complaints,
         format!("{acked} acknowledged rows are there; {unknown} had no confirmation"),
@@ -33,9 +37,9 @@ pub fn judge(history: &History) -> Verdict {
 
 /// Acknowledged rows that are missing at the end.
 #[must_use]
-pub fn lost(history: &History) -> Vec<&Insert> {
+pub fn lost(history: &RunHistory) -> Vec<&Insert> {
     let missing = |insert: &&Insert| {
-        insert.outcome == Outcome::Ok
+        insert.outcome == AttemptOutcome::Ok
             && !history.end.present.contains(&insert.id)
             && !history.is_by_hand(insert.node, insert.when.from)
     };
@@ -48,12 +52,12 @@ fn told(insert: &Insert) -> String {
 }
 
 /// Rows that exist although no client wrote them, or although their insert was refused.
-pub(super) fn phantoms(history: &History) -> Vec<String> {
+pub(super) fn phantoms(history: &RunHistory) -> Vec<String> {
     let possible: BTreeSet<i64> = history
         .journal
         .inserts
         .iter()
-        .filter(|insert| insert.outcome != Outcome::Failed)
+        .filter(|insert| insert.outcome != AttemptOutcome::Failed)
         .map(|insert| insert.id)
         .collect();
     let present = &history.end.present;
@@ -63,28 +67,28 @@ pub(super) fn phantoms(history: &History) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
+    use crate::check::{CheckOutcome, bad_history};
 
     #[test]
     fn a_lost_row_and_a_phantom_are_found() {
         let honest = bad_history::honest();
-        assert_eq!(judge(&honest).finding, Finding::Kept, "{:?}", judge(&honest));
+        assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
         let mut lossy = bad_history::honest();
         lossy.end.present.remove(&7);
         let verdict = judge(&lossy);
-        assert_eq!(verdict.finding, Finding::Broken);
+        assert_eq!(verdict.finding, CheckOutcome::Broken);
         assert!(verdict.words[0].contains("row 7"), "{verdict:?}");
         let mut haunted = bad_history::honest();
         haunted.end.present.insert(4_711);
-        assert_eq!(judge(&haunted).finding, Finding::Broken);
+        assert_eq!(judge(&haunted).finding, CheckOutcome::Broken);
     }
 
     #[test]
-    fn what_nobody_could_know_may_be_missing() {
+    fn a_row_with_an_unknown_result_may_be_missing() {
         let mut history = bad_history::honest();
-        history.journal.inserts[5].outcome = Outcome::Unknown;
+        history.journal.inserts[5].outcome = AttemptOutcome::Unknown;
         let id = history.journal.inserts[5].id;
         history.end.present.remove(&id);
-        assert_eq!(judge(&history).finding, Finding::Kept);
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept);
     }
 }

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::history::History;
-use crate::check::{Verdict, name};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, name};
 
 const LAW: &str = "there is one lineage";
 
@@ -15,10 +15,10 @@ type Versions<'a, T> = BTreeMap<&'a T, Vec<String>>;
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let nodes = &history.end.lineage;
     if nodes.is_empty() {
-        return Verdict::silent(LAW, "no disk was looked at");
+        return CheckVerdict::silent(LAW, "no disk was looked at");
     }
     let mut complaints = Vec::new();
     let mut files: BTreeMap<u32, Versions<'_, Vec<(u32, u64)>>> = BTreeMap::new();
@@ -57,26 +57,26 @@ pub fn judge(history: &History) -> Verdict {
         segments.values().filter(|versions| versions.values().map(Vec::len).sum::<usize>() > 1).count();
     let words =
         format!("{} timelines begin in one place each, {compared} segments were compared", files.len());
-    Verdict::of(LAW, complaints, words)
+    CheckVerdict::of(LAW, complaints, words)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
+    use crate::check::{CheckOutcome, bad_history};
 
     #[test]
-    fn two_beginnings_two_contents_and_two_clusters_are_found() {
+    fn conflicting_timelines_segments_and_system_ids_are_found() {
         let honest = bad_history::honest();
-        assert_eq!(judge(&honest).finding, Finding::Kept, "{:?}", judge(&honest));
+        assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
         let mut forked = bad_history::honest();
         forked.end.lineage[1].files.insert(2, vec![(1, 0x300_0099)]);
-        assert_eq!(judge(&forked).finding, Finding::Broken);
+        assert_eq!(judge(&forked).finding, CheckOutcome::Broken);
         let mut torn = bad_history::honest();
         torn.end.lineage[1].segments.insert("000000010000000000000002".into(), "other".into());
-        assert_eq!(judge(&torn).finding, Finding::Broken);
+        assert_eq!(judge(&torn).finding, CheckOutcome::Broken);
         let mut strange = bad_history::honest();
         strange.end.lineage[1].system = "42".into();
-        assert_eq!(judge(&strange).finding, Finding::Broken);
+        assert_eq!(judge(&strange).finding, CheckOutcome::Broken);
     }
 }

@@ -3,17 +3,17 @@
 //! Healthy means: one leader, every other member streams from it on its timeline, and writes are
 //! acknowledged.
 
-use crate::check::history::History;
-use crate::check::{Finding, Verdict};
+use crate::check::history::RunHistory;
+use crate::check::{CheckOutcome, CheckVerdict};
 
 const LAW: &str = "well again in time, by itself";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let limit = history.schedule.converge_ms;
     match history.end.converged_ms {
-        Some(took) if took <= limit => Verdict::kept(LAW, format!("after {:.1} s", seconds(took))),
+        Some(took) if took <= limit => CheckVerdict::kept(LAW, format!("after {:.1} s", seconds(took))),
         Some(took) => {
             late(format!("only after {:.1} s, the limit is {:.0} s", seconds(took), seconds(limit)))
         }
@@ -25,8 +25,8 @@ pub fn judge(history: &History) -> Verdict {
     }
 }
 
-fn late(words: String) -> Verdict {
-    Verdict { law: LAW.to_owned(), finding: Finding::Broken, words: vec![words] }
+fn late(words: String) -> CheckVerdict {
+    CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words: vec![words] }
 }
 
 fn seconds(millis: u64) -> f64 {
@@ -39,12 +39,12 @@ mod tests {
     use crate::check::bad_history;
 
     #[test]
-    fn late_and_never_are_found() {
+    fn a_late_or_missing_recovery_is_found() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept);
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept);
         history.end.converged_ms = Some(history.schedule.converge_ms + 1);
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         history.end.converged_ms = None;
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

@@ -4,27 +4,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
-use crate::workload::history::{Change, Outcome};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
+use crate::workload::history::{AttemptOutcome, CompareAndSet};
 use crate::workload::register::ROWS;
 
 const LAW: &str = "compare-and-sets are one chain";
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return Verdict::silent(
+        return CheckVerdict::silent(
             LAW,
             "commits wait for no standby in this run: a lost change may be made again",
         );
     }
     let changes = &history.journal.changes;
-    let rightful = |change: &&Change| !history.is_by_hand(change.node, change.when.from);
-    let acked = || changes.iter().filter(|change| change.outcome == Outcome::Ok).filter(rightful);
+    let rightful = |change: &&CompareAndSet| !history.is_by_hand(change.node, change.when.from);
+    let acked = || changes.iter().filter(|change| change.outcome == AttemptOutcome::Ok).filter(rightful);
     let mut complaints = Vec::new();
-    let mut from: BTreeMap<(u8, i64), &Change> = BTreeMap::new();
+    let mut from: BTreeMap<(u8, i64), &CompareAndSet> = BTreeMap::new();
     for change in acked() {
         if let Some(other) = from.insert((change.row, change.old), change) {
             complaints.push(format!(
@@ -50,17 +50,18 @@ pub fn judge(history: &History) -> Verdict {
             )
         }));
     }
-    Verdict::of(LAW, complaints, format!("{} changes, each from the one before", acked().count()))
+    CheckVerdict::of(LAW, complaints, format!("{} changes, each from the one before", acked().count()))
 }
 
-fn told(change: &Change) -> String {
+fn told(change: &CompareAndSet) -> String {
     let node = change.node.map_or_else(|| "somebody".to_owned(), name);
     format!("{}→{} on {node}", change.old, change.new)
 }
 
 /// All values from the last back to the first, through changes that may have succeeded.
-fn chain(row: u8, last: i64, changes: &[Change]) -> BTreeSet<i64> {
-    let possible = changes.iter().filter(|change| change.row == row && change.outcome != Outcome::Failed);
+fn chain(row: u8, last: i64, changes: &[CompareAndSet]) -> BTreeSet<i64> {
+    let possible =
+        changes.iter().filter(|change| change.row == row && change.outcome != AttemptOutcome::Failed);
     let before: BTreeMap<i64, i64> = possible.map(|change| (change.new, change.old)).collect();
     let (mut chain, mut value) = (BTreeSet::from([last]), last);
     while let Some(old) = before.get(&value) {
@@ -75,18 +76,18 @@ fn chain(row: u8, last: i64, changes: &[Change]) -> BTreeSet<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Finding, bad_history};
+    use crate::check::{CheckOutcome, bad_history};
 
     #[test]
     fn two_successors_and_a_broken_chain_are_found() {
         let mut history = bad_history::honest();
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         let mut twice = history.journal.changes[1].clone();
         twice.new = 77;
         history.journal.changes.push(twice);
-        assert_eq!(judge(&history).finding, Finding::Broken);
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
         let mut history = bad_history::honest();
         history.end.registers.insert(0, history.journal.changes[0].new);
-        assert_eq!(judge(&history).finding, Finding::Broken, "the later change is gone");
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken, "the later change is gone");
     }
 }

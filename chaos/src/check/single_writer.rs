@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::history::History;
-use crate::check::{Verdict, at, name};
-use crate::workload::history::{Insert, Outcome};
+use crate::check::history::RunHistory;
+use crate::check::{CheckVerdict, at, name};
+use crate::workload::history::{AttemptOutcome, Insert};
 
 /// The law, in words.
 pub const LAW: &str = "writers never overlap";
@@ -17,7 +17,7 @@ const BY_HAND: u64 = 2_500_000;
 
 /// The acknowledged writes of one node on one timeline.
 #[derive(Debug, Clone, Copy)]
-struct Epoch {
+struct WritePeriod {
     node: u8,
     timeline: u32,
     /// When the first acknowledgement arrived.
@@ -28,13 +28,14 @@ struct Epoch {
 
 /// Judges a run by this law.
 #[must_use]
-pub fn judge(history: &History) -> Verdict {
+pub fn judge(history: &RunHistory) -> CheckVerdict {
     let epochs = epochs_of(history);
     let overlaps = overlaps(&epochs);
     // A server that was promoted by hand may take writes until its daemon notices.
-    let by_hand = |epoch: &Epoch| history.is_by_hand(Some(epoch.node), epoch.begins);
-    let is_bounded =
-        |(old, new, micros): &&(Epoch, Epoch, u64)| *micros <= BY_HAND && (by_hand(old) || by_hand(new));
+    let by_hand = |epoch: &WritePeriod| history.is_by_hand(Some(epoch.node), epoch.begins);
+    let is_bounded = |(old, new, micros): &&(WritePeriod, WritePeriod, u64)| {
+        *micros <= BY_HAND && (by_hand(old) || by_hand(new))
+    };
     let complaints = overlaps.iter().filter(|overlap| !is_bounded(overlap)).map(|(old, new, micros)| {
         format!(
             "{} on timeline {} acknowledged a write sent at {}, {:.1} ms after {} on timeline {} had acknowledged one",
@@ -50,12 +51,12 @@ pub fn judge(history: &History) -> Verdict {
             crate::check::history::seconds(micros) * 1000.0
         ),
     };
-    Verdict::of(LAW, complaints.collect(), words)
+    CheckVerdict::of(LAW, complaints.collect(), words)
 }
 
 /// The longest overlap, in microseconds.
 #[must_use]
-pub fn overlap(history: &History) -> u64 {
+pub fn overlap(history: &RunHistory) -> u64 {
     longest(&overlaps(&epochs_of(history)))
 }
 
@@ -65,21 +66,22 @@ pub fn overlap_of(inserts: &[Insert]) -> u64 {
     longest(&overlaps(&epochs(inserts, |_, _| false)))
 }
 
-fn longest(overlaps: &[(Epoch, Epoch, u64)]) -> u64 {
+fn longest(overlaps: &[(WritePeriod, WritePeriod, u64)]) -> u64 {
     overlaps.iter().map(|(_, _, micros)| *micros).max().unwrap_or_default()
 }
 
-fn epochs_of(history: &History) -> Vec<Epoch> {
+fn epochs_of(history: &RunHistory) -> Vec<WritePeriod> {
     epochs(&history.journal.inserts, |node, at| history.is_by_hand(Some(node), at))
 }
 
-fn epochs(inserts: &[Insert], is_by_hand: impl Fn(u8, u64) -> bool) -> Vec<Epoch> {
-    let mut epochs: BTreeMap<(u32, u8, bool), Epoch> = BTreeMap::new();
-    let acked = |insert: &&Insert| insert.outcome == Outcome::Ok && insert.timeline > 0;
+fn epochs(inserts: &[Insert], is_by_hand: impl Fn(u8, u64) -> bool) -> Vec<WritePeriod> {
+    let mut epochs: BTreeMap<(u32, u8, bool), WritePeriod> = BTreeMap::new();
+    let acked = |insert: &&Insert| insert.outcome == AttemptOutcome::Ok && insert.timeline > 0;
     for insert in inserts.iter().filter(acked) {
         let Some(node) = insert.node else { continue };
         let timeline = insert.timeline;
-        let new = Epoch { node, timeline, begins: insert.when.to, last: (insert.when.from, insert.when.to) };
+        let new =
+            WritePeriod { node, timeline, begins: insert.when.to, last: (insert.when.from, insert.when.to) };
         let epoch = epochs.entry((timeline, node, is_by_hand(node, insert.when.to))).or_insert(new);
         epoch.begins = epoch.begins.min(insert.when.to);
         epoch.last = epoch.last.max((insert.when.from, insert.when.to));
@@ -88,7 +90,7 @@ fn epochs(inserts: &[Insert], is_by_hand: impl Fn(u8, u64) -> bool) -> Vec<Epoch
 }
 
 /// Pairs of an older and a newer epoch that overlap, with the length of the overlap.
-fn overlaps(epochs: &[Epoch]) -> Vec<(Epoch, Epoch, u64)> {
+fn overlaps(epochs: &[WritePeriod]) -> Vec<(WritePeriod, WritePeriod, u64)> {
     let pairs = epochs.iter().flat_map(|one| epochs.iter().map(move |other| (*one, *other)));
     pairs
         .filter(|(old, new)| old.node != new.node)
@@ -105,19 +107,19 @@ fn overlaps(epochs: &[Epoch]) -> Vec<(Epoch, Epoch, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::history::{Happening, Stretch};
-    use crate::check::{Finding, bad_history};
+    use crate::check::history::{FaultRecord, Period};
+    use crate::check::{CheckOutcome, bad_history};
     use crate::workload::history::Span;
 
     #[test]
     fn a_second_writer_is_found_with_its_milliseconds() {
         let honest = bad_history::honest();
-        assert_eq!(judge(&honest).finding, Finding::Kept, "{:?}", judge(&honest));
+        assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
         let mut split = bad_history::honest();
         let new = split.journal.inserts.iter().find(|insert| insert.timeline == 2).unwrap().when.to;
         let last = split.journal.inserts.iter_mut().rfind(|insert| insert.timeline == 1).unwrap();
         (last.when.from, last.when.to) = (new + 40_000, new + 41_000);
-        assert_eq!(judge(&split).finding, Finding::Broken);
+        assert_eq!(judge(&split).finding, CheckOutcome::Broken);
         assert_eq!(overlap(&split), 40_000);
     }
 
@@ -125,11 +127,11 @@ mod tests {
     fn a_number_that_a_server_had_by_hand_and_later_as_the_leader_is_two_epochs() {
         let mut history = bad_history::honest();
         let at = |second: u64| second * 1_000_000;
-        let stretch = |what: &str, from, to| Stretch { what: what.into(), from: at(from), to: at(to) };
+        let stretch = |what: &str, from, to| Period { what: what.into(), from: at(from), to: at(to) };
         let roles = [("replica", 0, 2), ("primary", 2, 3), ("replica", 3, 10), ("primary", 10, 30)];
         history.roles.insert(1, roles.map(|(what, from, to)| stretch(what, from, to)).to_vec());
         let (fault, words) = ("operator promote on replica".to_owned(), "by hand".to_owned());
-        history.happenings.push(Happening {
+        history.happenings.push(FaultRecord {
             fault,
             node: Some(1),
             from: at(2),
@@ -140,7 +142,7 @@ mod tests {
         let when = Span { from: at(2) + 1_000, to: at(2) + 2_000 };
         let row = Insert { id: 99, node: Some(1), timeline: 2, when, ..history.journal.inserts[0].clone() };
         history.journal.inserts.push(row);
-        assert_eq!(judge(&history).finding, Finding::Kept, "{:?}", judge(&history));
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
     }
 
     #[test]
@@ -149,6 +151,6 @@ mod tests {
         let new = history.journal.inserts.iter().find(|insert| insert.timeline == 2).unwrap().when.to;
         let last = history.journal.inserts.iter_mut().rfind(|insert| insert.timeline == 1).unwrap();
         last.when.to = new + 500_000;
-        assert_eq!(judge(&history).finding, Finding::Kept, "sent before: it may have taken effect then");
+        assert_eq!(judge(&history).finding, CheckOutcome::Kept, "sent before: it may have taken effect then");
     }
 }

@@ -13,7 +13,11 @@ impl Cluster {
     ///
     /// # Errors
     /// If it does not end within a minute.
-    pub async fn matriarchctl_as(&self, user: (&str, &str), args: &[&str]) -> anyhow::Result<process::Ended> {
+    pub async fn matriarchctl_as(
+        &self,
+        user: (&str, &str),
+        args: &[&str],
+    ) -> anyhow::Result<process::ProgramOutput> {
         self.matriarchctl_answered(user, args, async { Ok(String::new()) }).await
     }
 
@@ -26,7 +30,7 @@ impl Cluster {
         user: (&str, &str),
         args: &[&str],
         answer: impl Future<Output = anyhow::Result<String>>,
-    ) -> anyhow::Result<process::Ended> {
+    ) -> anyhow::Result<process::ProgramOutput> {
         let mut command = self.controlling(&self.binary("matriarchctl"), args)?;
         command.env("MATRIARCHCTL_USER", user.0).env("MATRIARCHCTL_PASSWORD", user.1);
         process::end_after(command, LIMIT, answer).await

@@ -51,8 +51,8 @@ impl FileSystem {
     fn install(self) -> anyhow::Result<()> {
         match self {
             Self::Ext4 => Ok(()),
-            Self::Xfs => Ok(packages::get("mkfs.xfs", packages::Need::Xfs).map(drop)?),
-            Self::Btrfs => Ok(packages::get("mkfs.btrfs", packages::Need::Btrfs).map(drop)?),
+            Self::Xfs => Ok(packages::get("mkfs.xfs", packages::RequiredProgram::Xfs).map(drop)?),
+            Self::Btrfs => Ok(packages::get("mkfs.btrfs", packages::RequiredProgram::Btrfs).map(drop)?),
         }
     }
 }

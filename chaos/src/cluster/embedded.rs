@@ -8,29 +8,29 @@ use std::time::Duration;
 
 use anyhow::Context;
 use config::StoreConfig;
-use dcs::{BareKey, BareStore};
+use dcs::{RawKey, RawStore};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::cluster::net::{Net, RAFT};
-use crate::cluster::process::{self, Start};
+use crate::cluster::net::{RAFT, Subnet};
+use crate::cluster::process::{self, Launch};
 use crate::cluster::spec::store_address;
-use crate::cluster::store::Key;
+use crate::cluster::store::StoredKey;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
 /// The embedded store of one cluster.
-pub struct Embedded {
+pub struct EmbeddedTestStore {
     /// The configuration file of a node, which contains the members' addresses.
     file: PathBuf,
     /// Created once, because deriving the key from the password is slow.
-    store: OnceLock<BareStore>,
+    store: OnceLock<RawStore>,
     /// `None` if the members are connected directly.
     relay: Option<Child>,
 }
 
-impl std::fmt::Debug for Embedded {
+impl std::fmt::Debug for EmbeddedTestStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Embedded")
             .field("file", &self.file)
@@ -41,11 +41,11 @@ impl std::fmt::Debug for Embedded {
 
 /// The address where a member listens behind its relay.
 #[must_use]
-pub fn bind_address(index: u8, net: &Net) -> String {
+pub fn bind_address(index: u8, net: &Subnet) -> String {
     format!("{}:{}", net.address(11 + index), RAFT + 1)
 }
 
-impl Embedded {
+impl EmbeddedTestStore {
     /// The store whose members are in a node's configuration file, without a relay.
     #[must_use]
     pub fn of(file: PathBuf) -> Self {
@@ -56,11 +56,17 @@ impl Embedded {
     ///
     /// # Errors
     /// If the relay cannot be started.
-    pub fn behind_relay(mut self, program: &Path, count: u8, net: &Net, dir: &Path) -> anyhow::Result<Self> {
+    pub fn behind_relay(
+        mut self,
+        program: &Path,
+        count: u8,
+        net: &Subnet,
+        dir: &Path,
+    ) -> anyhow::Result<Self> {
         let pairs = (0..count).map(|n| format!("{}={}", store_address(n, net), bind_address(n, net)));
         let args: Vec<String> = ["relay".to_owned()].into_iter().chain(pairs).collect();
         let log = dir.join("relay.log");
-        let start = Start { program, args: &args, env: &[], dir, log: &log, user: &RunAs::Myself };
+        let start = Launch { program, args: &args, env: &[], dir, log: &log, user: &RunAs::Myself };
         self.relay = Some(process::spawn(&start)?);
         Ok(self)
     }
@@ -77,21 +83,21 @@ impl Embedded {
         Ok(())
     }
 
-    /// Ends [`Embedded::freeze`]. Delayed data now arrives.
+    /// Ends [`EmbeddedTestStore::freeze`]. Delayed data now arrives.
     pub fn thaw(&self) {
         if let Some(relay) = &self.relay {
             process::signal(i32::try_from(relay.id()).unwrap_or_default(), Signal::CONT);
         }
     }
 
-    fn store(&self) -> anyhow::Result<&BareStore> {
+    fn store(&self) -> anyhow::Result<&RawStore> {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
         let config = config::load_ctl(Some(&self.file), std::iter::empty())
             .map_err(|problems| anyhow::anyhow!("{problems}"))?;
         let StoreConfig::Raft(raft) = &config.store else { anyhow::bail!("the nodes have another store") };
-        let store = BareStore::new(raft)?;
+        let store = RawStore::new(raft)?;
         Ok(self.store.get_or_init(|| store))
     }
 
@@ -108,7 +114,7 @@ impl Embedded {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<Key>> {
+    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<StoredKey>> {
         let (keys, _) = self.store()?.keys(prefix).await?;
         keys.into_iter().map(key).collect()
     }
@@ -117,8 +123,8 @@ impl Embedded {
     ///
     /// # Errors
     /// If the store does not answer or has compacted these revisions.
-    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<Key>>> {
-        let values = self.store()?.became(name, i64::try_from(from)?).await?;
+    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<StoredKey>>> {
+        let values = self.store()?.values_after(name, i64::try_from(from)?).await?;
         values.into_iter().map(|value| value.map(key).transpose()).collect()
     }
 
@@ -155,7 +161,7 @@ impl Embedded {
     }
 }
 
-impl Drop for Embedded {
+impl Drop for EmbeddedTestStore {
     fn drop(&mut self) {
         if let Some(relay) = &mut self.relay {
             let _gone_is_fine = relay.kill();
@@ -190,7 +196,7 @@ pub async fn leading_member(cluster: &Cluster) -> anyhow::Result<usize> {
     cluster.explain(found.await)
 }
 
-fn key(found: BareKey) -> anyhow::Result<Key> {
-    let BareKey { key, value, created, modified, lease } = found;
-    Ok(Key { key, value, modified: u64::try_from(modified)?, created: u64::try_from(created)?, lease })
+fn key(found: RawKey) -> anyhow::Result<StoredKey> {
+    let RawKey { key, value, created, modified, lease } = found;
+    Ok(StoredKey { key, value, modified: u64::try_from(modified)?, created: u64::try_from(created)?, lease })
 }

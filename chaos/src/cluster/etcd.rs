@@ -15,28 +15,28 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::cluster::http;
-use crate::cluster::net::{ETCD, Net};
-use crate::cluster::process::{self, Start};
-use crate::cluster::store::Key;
+use crate::cluster::net::{ETCD, Subnet};
+use crate::cluster::process::{self, Launch};
+use crate::cluster::store::StoredKey;
 use crate::cluster::user::RunAs;
 
 /// The members of one etcd cluster.
 #[derive(Debug)]
-pub struct Etcd {
+pub struct EtcdCluster {
     program: PathBuf,
-    members: Vec<Member>,
+    members: Vec<EtcdProcess>,
     user: RunAs,
 }
 
 #[derive(Debug)]
-struct Member {
+struct EtcdProcess {
     client: SocketAddr,
     dir: PathBuf,
     args: Vec<String>,
     child: Mutex<Option<Child>>,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Starts members `e1`, `e2` and so on, with directories under `dir`.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Etcd {
     pub fn start(
         program: PathBuf,
         count: u8,
-        net: &Net,
+        net: &Subnet,
         dir: &std::path::Path,
         user: &RunAs,
     ) -> anyhow::Result<Self> {
@@ -70,7 +70,7 @@ impl Etcd {
                 ("--logger", "zap".to_owned()),
             ];
             let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
-            members.push(Member { client, dir: own, args, child: Mutex::new(None) });
+            members.push(EtcdProcess { client, dir: own, args, child: Mutex::new(None) });
         }
         let etcd = Self { program, members, user: user.clone() };
         (0..etcd.members.len()).try_for_each(|index| etcd.start_member(index))?;
@@ -84,7 +84,7 @@ impl Etcd {
     pub fn start_member(&self, index: usize) -> anyhow::Result<()> {
         let member = self.members.get(index).context("no such etcd member")?;
         let log = member.dir.join("log");
-        let start = Start {
+        let start = Launch {
             program: &self.program,
             args: &member.args,
             env: &[],
@@ -227,7 +227,7 @@ impl Etcd {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<Key>> {
+    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<StoredKey>> {
         let mut end = prefix.as_bytes().to_vec();
         if let Some(last) = end.last_mut() {
             *last += 1;
@@ -242,7 +242,7 @@ impl Etcd {
     ///
     /// # Errors
     /// If the store does not answer or has compacted these revisions.
-    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<Key>>> {
+    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<StoredKey>>> {
         let mut values = Vec::new();
         for revision in from + 1..=self.revision().await? {
             let range = json!({"key": BASE64.encode(name), "revision": revision.to_string()});
@@ -359,12 +359,12 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-fn key(value: &Value) -> anyhow::Result<Key> {
+fn key(value: &Value) -> anyhow::Result<StoredKey> {
     let text = |field: &str| -> anyhow::Result<String> {
         let encoded = value.get(field).and_then(Value::as_str).unwrap_or_default();
         Ok(String::from_utf8_lossy(&BASE64.decode(encoded)?).into_owned())
     };
-    Ok(Key {
+    Ok(StoredKey {
         key: text("key")?,
         value: text("value")?,
         modified: number(value.get("mod_revision"))?,

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use crate::cluster::net::{Net, POSTGRES, READ, REST};
-use crate::cluster::process::{self, Start};
+use crate::cluster::net::{POSTGRES, READ, REST, Subnet};
+use crate::cluster::process::{self, Launch};
 use crate::cluster::user::RunAs;
 
 /// A running HAProxy. The cluster's reaper ends it.
@@ -24,7 +24,7 @@ impl Haproxy {
     ///
     /// # Errors
     /// If the file cannot be written or the program cannot be started.
-    pub fn start(program: &Path, nodes: u8, net: &Net, dir: &Path, user: &RunAs) -> anyhow::Result<Self> {
+    pub fn start(program: &Path, nodes: u8, net: &Subnet, dir: &Path, user: &RunAs) -> anyhow::Result<Self> {
         let own: PathBuf = dir.join("haproxy");
         std::fs::create_dir_all(&own)?;
         user.own(&own)?;
@@ -32,7 +32,7 @@ impl Haproxy {
         std::fs::write(&file, configuration(nodes, net))?;
         let log = own.join("log");
         let args = ["-db".to_owned(), "-f".to_owned(), file.display().to_string()];
-        process::spawn(&Start { program, args: &args, env: &[], dir: &own, log: &log, user })?;
+        process::spawn(&Launch { program, args: &args, env: &[], dir: &own, log: &log, user })?;
         let at = |port| SocketAddr::from((net.address(5), port));
         Ok(Self { write: at(POSTGRES), read: at(READ) })
     }
@@ -40,7 +40,7 @@ impl Haproxy {
 
 /// The configuration file. With `inter 100ms` clients notice a failover quickly. Sessions to a
 /// server that is no longer primary are closed.
-fn configuration(nodes: u8, net: &Net) -> String {
+fn configuration(nodes: u8, net: &Subnet) -> String {
     let front = net.address(5);
     let mut servers = String::new();
     for index in 0..nodes {

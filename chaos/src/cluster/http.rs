@@ -17,7 +17,7 @@ const LOGIN: &str = "Authorization: Basic b3BlcmF0b3I6cmVzdC1zZWNyZXQ=\r\n";
 
 /// The answer of a server.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpAnswer {
     /// Status code.
     pub status: u16,
     /// Status line and headers.
@@ -26,7 +26,7 @@ pub struct Answer {
     pub body: String,
 }
 
-impl Answer {
+impl HttpAnswer {
     /// The body as JSON. Null if it is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
@@ -44,7 +44,7 @@ pub async fn request(
     path: &str,
     body: Option<&str>,
     limit: Duration,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<HttpAnswer> {
     let length =
         body.map(|body| format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len()));
     // etcd has its own logins.
@@ -84,18 +84,18 @@ pub async fn raw(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// As for [`request`].
-pub async fn get(server: SocketAddr, path: &str) -> anyhow::Result<Answer> {
+pub async fn get(server: SocketAddr, path: &str) -> anyhow::Result<HttpAnswer> {
     request(server, "GET", path, None, LIMIT).await
 }
 
-fn parse(raw: &[u8]) -> anyhow::Result<Answer> {
+fn parse(raw: &[u8]) -> anyhow::Result<HttpAnswer> {
     let text = String::from_utf8_lossy(raw);
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = head.split(' ').nth(1).and_then(|code| code.get(..3)?.parse().ok());
     let Some(status) = status else { bail!("this is no HTTP answer: {head:?}") };
     let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
     let body = if chunked { unchunk(body) } else { body.to_owned() };
-    Ok(Answer { status, head: head.to_owned(), body })
+    Ok(HttpAnswer { status, head: head.to_owned(), body })
 }
 
 fn unchunk(mut rest: &str) -> String {

@@ -36,17 +36,17 @@ use anyhow::Context;
 use futures::future::join_all;
 use serde_json::Value;
 
-use crate::cluster::embedded::Embedded;
-use crate::cluster::etcd::Etcd;
+use crate::cluster::embedded::EmbeddedTestStore;
+use crate::cluster::etcd::EtcdCluster;
 use crate::cluster::haproxy::Haproxy;
-use crate::cluster::hosts::{Hosts, Kind};
-use crate::cluster::net::Net;
-use crate::cluster::node::{Node, tail};
-use crate::cluster::process::Reaped;
+use crate::cluster::hosts::{HostKind, Hosts};
+use crate::cluster::net::Subnet;
+use crate::cluster::node::{ClusterNode, tail};
+use crate::cluster::process::CleanupDir;
 use crate::cluster::setup::Tools;
-use crate::cluster::spec::{Program, SUPERUSER_PASSWORD, Spec, Store};
-use crate::cluster::store::Keeper;
-use crate::cluster::test_slot::Slot;
+use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec, StoreSpec};
+use crate::cluster::store::ClusterStore;
+use crate::cluster::test_slot::TestSlot;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
@@ -57,11 +57,11 @@ const COMMAND: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub struct Cluster {
     // Dropped first: its reaper records the shared memory of the servers before it kills them.
-    dir: Reaped,
+    dir: CleanupDir,
     /// The nodes, in the order of the spec.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ClusterNode>,
     /// The store.
-    pub store: Keeper,
+    pub store: ClusterStore,
     /// HAProxy, if the spec asks for it.
     pub haproxy: Option<Haproxy>,
     /// The spec that it was made from.
@@ -70,8 +70,8 @@ pub struct Cluster {
     pub tools: &'static Tools,
     /// The hosts.
     pub hosts: Hosts,
-    net: Net,
-    _slot: Option<Slot>,
+    net: Subnet,
+    _slot: Option<TestSlot>,
 }
 
 impl Cluster {
@@ -81,7 +81,7 @@ impl Cluster {
     /// If a program is missing or does not start.
     pub async fn start(spec: Spec) -> anyhow::Result<Self> {
         let cluster = Self::prepare(spec).await?;
-        cluster.nodes.iter().try_for_each(Node::start)?;
+        cluster.nodes.iter().try_for_each(ClusterNode::start)?;
         Ok(cluster)
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
     /// As for [`Cluster::prepare`].
     pub async fn in_slot(spec: Spec) -> anyhow::Result<Self> {
         setup::tools().await?;
-        let slot = Slot::wait().await?;
+        let slot = TestSlot::wait().await?;
         let mut cluster = Self::prepare_in(&test_slot::home(), spec).await?;
         cluster._slot = Some(slot);
         Ok(cluster)
@@ -118,14 +118,14 @@ impl Cluster {
     }
 
     async fn prepare_in(home: &Path, spec: Spec) -> anyhow::Result<Self> {
-        Store::named()?;
+        StoreSpec::named()?;
         let tools = setup::tools().await?;
         let user = RunAs::choose()?;
-        let net = Net::take_for(spec.hosts)?;
-        let dir = Reaped::new(home, &tools.chaos, net.share_lock()?)?;
+        let net = Subnet::take_for(spec.hosts)?;
+        let dir = CleanupDir::new(home, &tools.chaos, net.share_lock()?)?;
         let hosts = Hosts::make(&net, &spec.all_hosts(), dir.path()).await?;
         let bin = dir.path().join("bin");
-        let firewall = spec.hosts == Kind::Namespaces;
+        let firewall = spec.hosts == HostKind::Namespaces;
         match spec.canary {
             // The firewall would hide that the fencer does nothing.
             Some(_) => workspace::copy_binaries(&workspace::canaries().await?, &bin, false)?,
@@ -144,7 +144,7 @@ impl Cluster {
             }
             let postgres = spec.postgres.as_ref().unwrap_or(&tools.postgres);
             let tree = spec.node(index, &net, &own, postgres);
-            nodes.push(Node::prepare(&tree, program, exe(program, dir.path()).await?, own, &user)?);
+            nodes.push(ClusterNode::prepare(&tree, program, exe(program, dir.path()).await?, own, &user)?);
         }
         if spec.older.is_some() {
             nodes.iter().for_each(|node| node.upgrade(older.join("matriarch")));
@@ -154,7 +154,7 @@ impl Cluster {
             true => Some(Haproxy::start(&tools.haproxy, count, &net, dir.path(), &user)?),
             false => None,
         };
-        if let Keeper::Etcd(etcd) = &store {
+        if let ClusterStore::Etcd(etcd) = &store {
             etcd.wait_ready(Duration::from_secs(20)).await?;
         }
         Ok(Self { nodes, store, haproxy, spec, tools, hosts, dir, net, _slot: None })
@@ -168,7 +168,7 @@ impl Cluster {
 
     /// The cluster's network.
     #[must_use]
-    pub fn net(&self) -> &Net {
+    pub fn net(&self) -> &Subnet {
         &self.net
     }
 
@@ -182,7 +182,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If Patroni is needed but cannot be installed.
-    pub async fn exe(&self, program: Program) -> anyhow::Result<PathBuf> {
+    pub async fn exe(&self, program: HaProgram) -> anyhow::Result<PathBuf> {
         exe(program, self.dir.path()).await
     }
 
@@ -206,7 +206,7 @@ impl Cluster {
 
     /// The node that answers 200 to `GET /primary`. `None` if there is no such node or more than
     /// one.
-    pub async fn leader(&self) -> Option<&Node> {
+    pub async fn leader(&self) -> Option<&ClusterNode> {
         let codes = join_all(self.nodes.iter().map(|node| node.code("/primary"))).await;
         let mut leaders = self.nodes.iter().zip(codes).filter(|(_, code)| *code == 200);
         let first = leaders.next().map(|(node, _)| node);
@@ -217,7 +217,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If there is no leader for a minute.
-    pub async fn roles(&self) -> anyhow::Result<(&Node, Vec<&Node>)> {
+    pub async fn roles(&self) -> anyhow::Result<(&ClusterNode, Vec<&ClusterNode>)> {
         // A healthy leader may answer once that it is not sure, if this machine was too slow.
         let leader = self.wait_leader(&[], Duration::from_secs(60)).await?;
         Ok((leader, self.others(leader)))
@@ -235,7 +235,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the node refuses.
-    pub async fn patch_config_on(&self, node: &Node, patch: &Value) -> anyhow::Result<()> {
+    pub async fn patch_config_on(&self, node: &ClusterNode, patch: &Value) -> anyhow::Result<()> {
         let answered = until(Duration::from_secs(60), "the configuration to be changed", async || {
             let answer = node.send("PATCH", "/config", patch).await?;
             Ok(Some(answer).filter(|answer| !matches!(answer.status, 409 | 503)))
@@ -246,11 +246,11 @@ impl Cluster {
     }
 
     /// Requests a switchover from `leader`, and returns when another node leads. The request is sent
-    /// again if the candidate was too busy to answer. For tests of the answer, use [`Node::send`].
+    /// again if the candidate was too busy to answer. For tests of the answer, use [`ClusterNode::send`].
     ///
     /// # Errors
     /// If the same node leads after two minutes. The message contains the last answer.
-    pub async fn switch_over(&self, leader: &Node, request: &Value) -> anyhow::Result<()> {
+    pub async fn switch_over(&self, leader: &ClusterNode, request: &Value) -> anyhow::Result<()> {
         let moved = until(Duration::from_secs(120), "a switchover", async || {
             let answer = leader.send("POST", "/switchover", request).await?;
             // A slow checkpoint can take longer than the answer waits.
@@ -267,7 +267,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If Patroni is missing or patronictl takes longer than a minute.
-    pub async fn patronictl(&self, args: &[&str]) -> anyhow::Result<process::Ended> {
+    pub async fn patronictl(&self, args: &[&str]) -> anyhow::Result<process::ProgramOutput> {
         let program = setup::patroni().await?.with_file_name("patronictl");
         self.control(&program, args).await
     }
@@ -276,11 +276,11 @@ impl Cluster {
     ///
     /// # Errors
     /// If it takes longer than a minute.
-    pub async fn matriarchctl(&self, args: &[&str]) -> anyhow::Result<process::Ended> {
+    pub async fn matriarchctl(&self, args: &[&str]) -> anyhow::Result<process::ProgramOutput> {
         self.control(&self.binary("matriarchctl"), args).await
     }
 
-    async fn control(&self, program: &Path, args: &[&str]) -> anyhow::Result<process::Ended> {
+    async fn control(&self, program: &Path, args: &[&str]) -> anyhow::Result<process::ProgramOutput> {
         process::end_of(self.controlling(program, args)?, COMMAND).await
     }
 
@@ -299,7 +299,7 @@ impl Cluster {
 
     /// All nodes except this one.
     #[must_use]
-    pub fn others(&self, than: &Node) -> Vec<&Node> {
+    pub fn others(&self, than: &ClusterNode) -> Vec<&ClusterNode> {
         self.nodes.iter().filter(|node| node.name != than.name).collect()
     }
 
@@ -307,7 +307,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If there is none after `limit`. The message contains the last lines of the logs.
-    pub async fn wait_leader(&self, except: &[&str], limit: Duration) -> anyhow::Result<&Node> {
+    pub async fn wait_leader(&self, except: &[&str], limit: Duration) -> anyhow::Result<&ClusterNode> {
         let leader = until(limit, "a new leader", async || {
             Ok(self.leader().await.filter(|leader| !except.contains(&leader.name.as_str())))
         });
@@ -318,7 +318,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If this takes longer than `limit`. The message contains the last lines of the logs.
-    pub async fn wait_healthy(&self, limit: Duration) -> anyhow::Result<&Node> {
+    pub async fn wait_healthy(&self, limit: Duration) -> anyhow::Result<&ClusterNode> {
         let healthy = until(limit, "a leader with every other member streaming", async || {
             let Some(leader) = self.leader().await else { return Ok(None) };
             let ready = self.members_are_well(leader).await? && self.all_stream_from(leader).await?;
@@ -327,7 +327,7 @@ impl Cluster {
         self.explain(healthy.await)
     }
 
-    async fn members_are_well(&self, leader: &Node) -> anyhow::Result<bool> {
+    async fn members_are_well(&self, leader: &ClusterNode) -> anyhow::Result<bool> {
         let answer = leader.get("/cluster").await?.json();
         let none = Vec::new();
         let members = answer.get("members").and_then(Value::as_array).unwrap_or(&none);
@@ -347,7 +347,7 @@ impl Cluster {
         Ok(members.len() == self.nodes.len() && well && same_timeline && leaders == 1)
     }
 
-    async fn all_stream_from(&self, leader: &Node) -> anyhow::Result<bool> {
+    async fn all_stream_from(&self, leader: &ClusterNode) -> anyhow::Result<bool> {
         let sql =
             "select count(distinct application_name) from pg_stat_replication where state = 'streaming'";
         let streaming: usize = leader.cell(sql).await?.parse()?;
@@ -358,7 +358,12 @@ impl Cluster {
     ///
     /// # Errors
     /// If this takes longer than `limit`.
-    pub async fn wait_streaming(&self, node: &Node, leader: &Node, limit: Duration) -> anyhow::Result<()> {
+    pub async fn wait_streaming(
+        &self,
+        node: &ClusterNode,
+        leader: &ClusterNode,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
         let sql =
             "select sender_host from pg_stat_wal_receiver where status = 'streaming' and pg_is_in_recovery()";
         let host = leader.postgres.ip().to_string();
@@ -376,7 +381,7 @@ impl Cluster {
     /// If it does not after `limit`.
     pub async fn wait_answer(
         &self,
-        node: &Node,
+        node: &ClusterNode,
         sql: &str,
         wanted: &str,
         limit: Duration,
@@ -393,7 +398,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If it does not after `limit`.
-    pub async fn wait_log(&self, node: &Node, words: &str, limit: Duration) -> anyhow::Result<()> {
+    pub async fn wait_log(&self, node: &ClusterNode, words: &str, limit: Duration) -> anyhow::Result<()> {
         let what = format!("{} to say: {words}", node.name);
         self.explain(until(limit, &what, async || Ok(node.log().contains(words).then_some(()))).await)
     }
@@ -411,7 +416,7 @@ impl Cluster {
     pub fn report(&self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
-            let Node { name, program, .. } = node;
+            let ClusterNode { name, program, .. } = node;
             let (pid, postmaster) = (node.pid(), node.postmaster());
             let lines = tail(&node.dir.join("log"), 25);
             let _infallible = writeln!(
@@ -432,21 +437,27 @@ impl Drop for Cluster {
 }
 
 /// Starts the store, or the relay of an embedded store.
-async fn keeper(spec: &Spec, nodes: &[Node], net: &Net, dir: &Path, user: &RunAs) -> anyhow::Result<Keeper> {
+async fn keeper(
+    spec: &Spec,
+    nodes: &[ClusterNode],
+    net: &Subnet,
+    dir: &Path,
+    user: &RunAs,
+) -> anyhow::Result<ClusterStore> {
     if spec.etcd > 0 {
-        return Ok(Keeper::Etcd(Etcd::start(setup::etcd()?, spec.etcd, net, dir, user)?));
+        return Ok(ClusterStore::Etcd(EtcdCluster::start(setup::etcd()?, spec.etcd, net, dir, user)?));
     }
-    let embedded = Embedded::of(nodes.first().context("the cluster has no nodes")?.file());
+    let embedded = EmbeddedTestStore::of(nodes.first().context("the cluster has no nodes")?.file());
     if !spec.relay {
-        return Ok(Keeper::Embedded(embedded));
+        return Ok(ClusterStore::Embedded(embedded));
     }
     let (tools, count) = (setup::tools().await?, u8::try_from(nodes.len())?);
-    Ok(Keeper::Embedded(embedded.behind_relay(&tools.chaos, count, net, dir)?))
+    Ok(ClusterStore::Embedded(embedded.behind_relay(&tools.chaos, count, net, dir)?))
 }
 
-async fn exe(program: Program, dir: &Path) -> anyhow::Result<PathBuf> {
+async fn exe(program: HaProgram, dir: &Path) -> anyhow::Result<PathBuf> {
     match program {
-        Program::Matriarch => Ok(dir.join("bin/matriarch")),
-        Program::Patroni => setup::patroni().await.map(Path::to_path_buf),
+        HaProgram::Matriarch => Ok(dir.join("bin/matriarch")),
+        HaProgram::Patroni => setup::patroni().await.map(Path::to_path_buf),
     }
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 
-use crate::cluster::hosts::Kind;
+use crate::cluster::hosts::HostKind;
 
 /// Standard port of Postgres.
 pub const POSTGRES: u16 = 5432;
@@ -30,33 +30,33 @@ const NETWORKS: u8 = 250;
 
 /// A reserved network. It is free again when this value and every copy of its lock are dropped.
 #[derive(Debug)]
-pub struct Net {
+pub struct Subnet {
     third: u8,
-    kind: Kind,
+    kind: HostKind,
     lock: File,
 }
 
-impl Net {
+impl Subnet {
     /// Reserves the first free network whose Postgres ports are free.
     ///
     /// # Errors
     /// If every network is in use or the lock directory cannot be made.
     pub fn take() -> anyhow::Result<Self> {
-        Self::take_for(Kind::Plain)
+        Self::take_for(HostKind::Plain)
     }
 
     /// The same for a certain kind of hosts.
     ///
     /// # Errors
-    /// As for [`Net::take`].
-    pub fn take_for(kind: Kind) -> anyhow::Result<Self> {
+    /// As for [`Subnet::take`].
+    pub fn take_for(kind: HostKind) -> anyhow::Result<Self> {
         for third in 1..=NETWORKS {
             let lock = open_lock(&format!("net-{third}"))?;
             if lock.try_lock().is_err() {
                 continue;
             }
             let net = Self { third, kind, lock };
-            if kind == Kind::Namespaces || net.is_quiet() {
+            if kind == HostKind::Namespaces || net.is_quiet() {
                 return Ok(net);
             }
         }
@@ -67,8 +67,8 @@ impl Net {
     #[must_use]
     pub fn address(&self, host: u8) -> Ipv4Addr {
         match self.kind {
-            Kind::Namespaces => Ipv4Addr::new(198, 18, self.third, host),
-            Kind::Loopback | Kind::Plain => Ipv4Addr::new(127, 64, self.third, host),
+            HostKind::Namespaces => Ipv4Addr::new(198, 18, self.third, host),
+            HostKind::Loopback | HostKind::Plain => Ipv4Addr::new(127, 64, self.third, host),
         }
     }
 
@@ -76,14 +76,14 @@ impl Net {
     #[must_use]
     pub fn front(&self, host: u8) -> Ipv4Addr {
         match self.kind {
-            Kind::Loopback => self.address(host.saturating_add(FRONT)),
-            Kind::Namespaces | Kind::Plain => self.address(host),
+            HostKind::Loopback => self.address(host.saturating_add(FRONT)),
+            HostKind::Namespaces | HostKind::Plain => self.address(host),
         }
     }
 
     /// The kind of hosts.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> HostKind {
         self.kind
     }
 
@@ -136,18 +136,18 @@ mod tests {
 
     #[test]
     fn two_holders_never_share_a_network() {
-        let first = Net::take().unwrap();
-        let second = Net::take().unwrap();
+        let first = Subnet::take().unwrap();
+        let second = Subnet::take().unwrap();
         assert_ne!(first.address(1), second.address(1));
     }
 
     #[test]
     fn a_shared_lock_keeps_the_network_taken() {
-        let net = Net::take().unwrap();
+        let net = Subnet::take().unwrap();
         let kept = net.share_lock().unwrap();
         let address = net.address(1);
         drop(net);
-        assert_ne!(Net::take().unwrap().address(1), address);
+        assert_ne!(Subnet::take().unwrap().address(1), address);
         drop(kept);
     }
 }

@@ -13,16 +13,16 @@ use anyhow::{Context, bail};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::http::{self, Answer};
-use crate::cluster::process::{self, Start};
-use crate::cluster::spec::{self, Program};
-use crate::cluster::sql::Session;
+use crate::cluster::http::{self, HttpAnswer};
+use crate::cluster::process::{self, Launch};
+use crate::cluster::spec::{self, HaProgram};
+use crate::cluster::sql::SqlSession;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
-/// Timeout of the login in [`Node::sql`]. A frozen server accepts connections but does not answer.
+/// Timeout of the login in [`ClusterNode::sql`]. A frozen server accepts connections but does not answer.
 const LOGIN: Duration = Duration::from_secs(10);
-/// Timeout of one statement in [`Node::sql`]. A commit may wait for a slow disk.
+/// Timeout of one statement in [`ClusterNode::sql`]. A commit may wait for a slow disk.
 const STATEMENT: Duration = Duration::from_secs(30);
 /// Timeout of a GET request. The status code alone has the shorter default.
 const ANSWER: Duration = Duration::from_secs(20);
@@ -32,11 +32,11 @@ const STAMP: usize = "2026-11-20 07:00:39,805".len();
 
 /// A member of a cluster.
 #[derive(Debug)]
-pub struct Node {
+pub struct ClusterNode {
     /// Its name in the cluster, such as n1.
     pub name: String,
     /// The coordinator that it runs.
-    pub program: Program,
+    pub program: HaProgram,
     /// The address of its Postgres.
     pub postgres: SocketAddr,
     /// The address of its REST API.
@@ -51,14 +51,14 @@ pub struct Node {
     old_log: AtomicUsize,
 }
 
-impl Node {
+impl ClusterNode {
     /// Creates the node's directory and its configuration file. The node is not started.
     ///
     /// # Errors
     /// If the directory or the file cannot be written.
     pub fn prepare(
         tree: &Value,
-        program: Program,
+        program: HaProgram,
         exe: PathBuf,
         dir: PathBuf,
         user: &RunAs,
@@ -99,7 +99,7 @@ impl Node {
         self.data.clone()
     }
 
-    /// The coordinator's output. In a [`crate::Shared`] cluster only the output since this test
+    /// The coordinator's output. In a [`crate::SharedCluster`] cluster only the output since this test
     /// began.
     #[must_use]
     pub fn log(&self) -> String {
@@ -112,7 +112,7 @@ impl Node {
         fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
-    /// Marks the start of a test, so that [`Node::log`] leaves out older lines.
+    /// Marks the start of a test, so that [`ClusterNode::log`] leaves out older lines.
     pub(crate) fn begin_log(&self) {
         self.old_log.store(self.whole_log().len(), Ordering::Relaxed);
     }
@@ -136,7 +136,7 @@ impl Node {
 
     /// Replaces the coordinator with another program that uses the same files. It must not be
     /// running.
-    pub fn become_program(&mut self, program: Program, exe: PathBuf) {
+    pub fn become_program(&mut self, program: HaProgram, exe: PathBuf) {
         self.program = program;
         self.upgrade(exe);
     }
@@ -168,7 +168,7 @@ impl Node {
         }
         let log = self.dir.join("log");
         let exe = self.exe.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let start = Start { program: &exe, args, env, dir: &self.dir, log: &log, user: &self.user };
+        let start = Launch { program: &exe, args, env, dir: &self.dir, log: &log, user: &self.user };
         *child = Some(process::spawn(&start)?);
         Ok(())
     }
@@ -273,7 +273,7 @@ impl Node {
     ///
     /// # Errors
     /// If it does not answer.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    pub async fn get(&self, path: &str) -> anyhow::Result<HttpAnswer> {
         http::request(self.rest, "GET", path, None, ANSWER).await
     }
 
@@ -286,7 +286,7 @@ impl Node {
     ///
     /// # Errors
     /// If it does not answer.
-    pub async fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub async fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<HttpAnswer> {
         http::request(self.rest, method, path, Some(&body.to_string()), Duration::from_secs(90)).await
     }
 
@@ -295,13 +295,13 @@ impl Node {
     /// # Errors
     /// If Postgres refuses the connection or a statement fails.
     pub async fn sql(&self, sql: &str) -> anyhow::Result<Vec<Vec<String>>> {
-        Session::open(self.postgres, LOGIN).await?.rows(sql, STATEMENT).await
+        SqlSession::open(self.postgres, LOGIN).await?.rows(sql, STATEMENT).await
     }
 
     /// The first cell of the first row of a query.
     ///
     /// # Errors
-    /// As for [`Node::sql`], and when there is no row.
+    /// As for [`ClusterNode::sql`], and when there is no row.
     pub async fn cell(&self, sql: &str) -> anyhow::Result<String> {
         let rows = self.sql(sql).await?;
         rows.into_iter().flatten().next().with_context(|| format!("{sql:?} gave no row"))
@@ -310,7 +310,7 @@ impl Node {
     /// The current timeline of this primary. `pg_control` shows it only after the next checkpoint.
     ///
     /// # Errors
-    /// As for [`Node::sql`], and if it is not a primary.
+    /// As for [`ClusterNode::sql`], and if it is not a primary.
     pub async fn timeline(&self) -> anyhow::Result<u32> {
         let segment = self.cell("select pg_walfile_name(pg_current_wal_lsn())").await?;
         let timeline = segment.get(..8).context("the name of a segment begins with its timeline")?;
@@ -322,7 +322,7 @@ impl Node {
     /// # Errors
     /// If Postgres refuses the connection, or needs longer than a minute.
     pub async fn checkpoint(&self) -> anyhow::Result<()> {
-        let session = Session::open(self.postgres, LOGIN).await?;
+        let session = SqlSession::open(self.postgres, LOGIN).await?;
         session.rows("checkpoint", Duration::from_secs(60)).await.map(drop)
     }
 
@@ -344,7 +344,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for ClusterNode {
     fn drop(&mut self) {
         process::kill_within(&self.dir);
         if let Some(child) = self.child().as_mut() {

@@ -17,7 +17,7 @@ static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// A program that the harness needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum RequiredProgram {
     /// The Postgres server, 13 or newer.
     Postgres,
     /// The etcd server.
@@ -44,44 +44,44 @@ pub enum Need {
     Pgbouncer,
 }
 
-/// A package manager: its commands, and its package names in the order of [`Need`].
-struct Packager {
+/// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
+struct PackageManager {
     program: &'static str,
     refresh: &'static [&'static str],
     install: &'static [&'static str],
     names: &'static str,
 }
 
-const PACKAGERS: [Packager; 5] = [
-    Packager {
+const PACKAGERS: [PackageManager; 5] = [
+    PackageManager {
         program: "apt-get",
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
                 xfsprogs btrfs-progs chromium pgbouncer",
     },
-    Packager {
+    PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
                 xfsprogs btrfs-progs chromium pgbouncer",
     },
-    Packager {
+    PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
                 xfsprogs btrfsprogs chromium pgbouncer",
     },
-    Packager {
+    PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
                 xfsprogs btrfs-progs chromium pgbouncer",
     },
-    Packager {
+    PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
@@ -90,7 +90,7 @@ const PACKAGERS: [Packager; 5] = [
     },
 ];
 
-impl Need {
+impl RequiredProgram {
     fn all() -> [Self; 12] {
         [
             Self::Postgres,
@@ -126,13 +126,13 @@ impl Need {
     }
 }
 
-impl Packager {
-    fn packages(&self, needs: &[Need]) -> Vec<&'static str> {
-        let pairs = Need::all().into_iter().zip(self.names.split(' '));
+impl PackageManager {
+    fn packages(&self, needs: &[RequiredProgram]) -> Vec<&'static str> {
+        let pairs = RequiredProgram::all().into_iter().zip(self.names.split(' '));
         pairs.filter(|(need, _)| needs.contains(need)).map(|(_, name)| name).collect()
     }
 
-    fn line(&self, needs: &[Need]) -> String {
+    fn line(&self, needs: &[RequiredProgram]) -> String {
         let Self { program, refresh, install, .. } = self;
         let packages = self.packages(needs).join(" ");
         format!("{program} {} && {program} {} {packages}", refresh.join(" "), install.join(" "))
@@ -210,7 +210,7 @@ fn versions(root: &str, version: impl Fn(&str) -> Option<u32>) -> Vec<(u32, Path
 ///
 /// # Errors
 /// If it cannot be installed.
-pub fn get(name: &str, need: Need) -> io::Result<PathBuf> {
+pub fn get(name: &str, need: RequiredProgram) -> io::Result<PathBuf> {
     let _one_at_a_time = INSTALLING.lock();
     if find(name).is_none() {
         install(&[need])?;
@@ -225,12 +225,12 @@ pub fn get(name: &str, need: Need) -> io::Result<PathBuf> {
 pub fn get_postgres() -> io::Result<PathBuf> {
     let _one_at_a_time = INSTALLING.lock();
     if find_postgres().is_none() {
-        install(&[Need::Postgres])?;
+        install(&[RequiredProgram::Postgres])?;
     }
-    find_postgres().ok_or_else(|| still_missing(Need::Postgres))
+    find_postgres().ok_or_else(|| still_missing(RequiredProgram::Postgres))
 }
 
-fn still_missing(need: Need) -> io::Error {
+fn still_missing(need: RequiredProgram) -> io::Error {
     io::Error::other(format!("{} is still missing after its installation", need.in_words()))
 }
 
@@ -238,7 +238,7 @@ fn still_missing(need: Need) -> io::Error {
 ///
 /// # Errors
 /// If it has no permission or the package manager fails. The message contains the command to run.
-pub fn install(needs: &[Need]) -> io::Result<()> {
+pub fn install(needs: &[RequiredProgram]) -> io::Result<()> {
     let wanted: Vec<&str> = needs.iter().map(|need| need.in_words()).collect();
     let wanted = wanted.join(", ");
     let Some((packager, file)) = PACKAGERS.iter().find_map(|known| Some((known, find(known.program)?)))
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn the_line_names_only_what_is_missing() {
-        let line = PACKAGERS[0].line(&[Need::Etcd, Need::Postgres]);
+        let line = PACKAGERS[0].line(&[RequiredProgram::Etcd, RequiredProgram::Postgres]);
         assert!(line.ends_with("install -q -y --no-install-recommends postgresql etcd-server"), "{line}");
     }
 

@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::cluster::Cluster;
-use crate::cluster::hosts::{Host, Kind};
+use crate::cluster::hosts::{Host, HostKind};
 use crate::cluster::net::POSTGRES;
-use crate::cluster::packages::{self, Need};
-use crate::cluster::process::{self, Start};
+use crate::cluster::packages::{self, RequiredProgram};
+use crate::cluster::process::{self, Launch};
 use crate::cluster::spec::SUPERUSER_PASSWORD;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
@@ -38,7 +38,7 @@ pub struct PgBouncer {
 
 /// An open admin console.
 #[derive(Debug)]
-pub struct Console {
+pub struct AdminConsole {
     client: Client,
     _driver: JoinSet<()>,
 }
@@ -73,16 +73,16 @@ impl PgBouncer {
         include: Option<&Path>,
         settings: &str,
     ) -> anyhow::Result<Self> {
-        let program = packages::get("pgbouncer", Need::Pgbouncer)?;
+        let program = packages::get("pgbouncer", RequiredProgram::Pgbouncer)?;
         let (dir, user) = (directory(cluster), RunAs::choose()?);
         std::fs::create_dir_all(&dir)?;
         let (console, password) = CONSOLE_LOGIN;
         let users = format!("\"{console}\" \"{password}\"\n\"postgres\" \"{SUPERUSER_PASSWORD}\"\n");
         std::fs::write(dir.join("users"), users)?;
         let address = match cluster.net().kind() {
-            Kind::Plain => SocketAddr::from((cluster.net().address(20 + number), POSTGRES)),
+            HostKind::Plain => SocketAddr::from((cluster.net().address(20 + number), POSTGRES)),
             // The other kinds have no such host, so it runs beside the clients.
-            Kind::Namespaces | Kind::Loopback => {
+            HostKind::Namespaces | HostKind::Loopback => {
                 let clients = cluster.net().address(Host::Clients.number());
                 SocketAddr::from((clients, BESIDE + u16::from(number)))
             }
@@ -114,7 +114,7 @@ impl PgBouncer {
         std::fs::write(&first, start)?;
         let (log, args) = (dir.join(format!("log{number}")), [first.display().to_string()]);
         user.own(&dir)?;
-        let child = process::spawn(&Start {
+        let child = process::spawn(&Launch {
             program: &program,
             args: &args,
             env: &[],
@@ -132,7 +132,7 @@ impl PgBouncer {
     ///
     /// # Errors
     /// If it does not answer.
-    pub async fn console(&self) -> anyhow::Result<Console> {
+    pub async fn console(&self) -> anyhow::Result<AdminConsole> {
         let mut config = tokio_postgres::Config::new();
         config.host(self.address.ip().to_string()).port(self.address.port()).dbname("pgbouncer");
         config.user(CONSOLE_LOGIN.0).password(CONSOLE_LOGIN.1);
@@ -142,7 +142,7 @@ impl PgBouncer {
             // A command on a closed connection returns the same error.
             let _ended = connection.await;
         });
-        Ok(Console { client, _driver: driver })
+        Ok(AdminConsole { client, _driver: driver })
     }
 
     /// True if its database `postgres` is paused.
@@ -155,7 +155,7 @@ impl PgBouncer {
     }
 }
 
-impl Console {
+impl AdminConsole {
     /// Runs a command, and returns one column of the row that begins with `name`.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::cluster::Cluster;
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::Spec;
 use crate::cluster::test_slot::room_unless;
 use crate::cluster::wait::until;
@@ -23,25 +23,25 @@ const HEAL: Duration = Duration::from_secs(180);
 const COMMITS: &str = "show synchronous_standby_names";
 
 /// Unused clusters, the longest unused first.
-static UNUSED: Mutex<Vec<(&'static Shared, Kept)>> = Mutex::new(Vec::new());
+static UNUSED: Mutex<Vec<(&'static SharedCluster, PooledCluster)>> = Mutex::new(Vec::new());
 /// Signals that a test has returned a cluster.
 static BACK: Notify = Notify::const_new();
 
 /// The kind of cluster that a group of tests shares.
 #[derive(Debug)]
-pub struct Shared {
-    made: Made,
+pub struct SharedCluster {
+    made: ClusterRecipe,
 }
 
 #[derive(Debug)]
-enum Made {
+enum ClusterRecipe {
     Of(fn() -> Spec),
     By(fn() -> LocalBoxFuture<'static, anyhow::Result<Cluster>>),
 }
 
 /// A cluster, and its dynamic configuration when it was new.
 #[derive(Debug, Clone)]
-struct Kept {
+struct PooledCluster {
     cluster: Arc<Cluster>,
     config: Value,
     /// The answer to [`COMMITS`] when it was new.
@@ -50,23 +50,23 @@ struct Kept {
 
 /// A cluster for one test. It is returned when this is dropped.
 #[derive(Debug)]
-pub struct Lent {
-    kept: Kept,
-    to: &'static Shared,
+pub struct BorrowedCluster {
+    kept: PooledCluster,
+    to: &'static SharedCluster,
     spent: bool,
 }
 
-impl Shared {
-    /// A shared cluster with this spec. It is started by the first [`Shared::lend`].
+impl SharedCluster {
+    /// A shared cluster with this spec. It is started by the first [`SharedCluster::lend`].
     #[must_use]
     pub const fn new(spec: fn() -> Spec) -> Self {
-        Self { made: Made::Of(spec) }
+        Self { made: ClusterRecipe::Of(spec) }
     }
 
     /// The same for clusters that need more than a spec.
     #[must_use]
     pub const fn made_by(make: fn() -> LocalBoxFuture<'static, anyhow::Result<Cluster>>) -> Self {
-        Self { made: Made::By(make) }
+        Self { made: ClusterRecipe::By(make) }
     }
 
     /// Returns a healthy cluster that no other test uses. Failed nodes run again, and the dynamic
@@ -74,7 +74,7 @@ impl Shared {
     ///
     /// # Errors
     /// If it cannot be started or does not become healthy.
-    pub async fn lend(&'static self) -> anyhow::Result<Lent> {
+    pub async fn lend(&'static self) -> anyhow::Result<BorrowedCluster> {
         let kept = match room_unless(|| self.take_unused()).await {
             Some(kept) => {
                 heal(&kept).await?;
@@ -82,28 +82,28 @@ impl Shared {
             }
             None => self.make().await?,
         };
-        Ok(Lent { kept, to: self, spent: false })
+        Ok(BorrowedCluster { kept, to: self, spent: false })
     }
 
-    async fn make(&self) -> anyhow::Result<Kept> {
+    async fn make(&self) -> anyhow::Result<PooledCluster> {
         let cluster = match self.made {
-            Made::Of(spec) => Cluster::healthy(spec()).await?,
-            Made::By(make) => make().await?,
+            ClusterRecipe::Of(spec) => Cluster::healthy(spec()).await?,
+            ClusterRecipe::By(make) => make().await?,
         };
         let leader = cluster.wait_healthy(HEAL).await?;
         let config = leader.get("/config").await?.json();
         let commits = leader.cell(COMMITS).await?;
-        Ok(Kept { cluster: Arc::new(cluster), config, commits })
+        Ok(PooledCluster { cluster: Arc::new(cluster), config, commits })
     }
 
-    fn take_unused(&'static self) -> Option<Kept> {
+    fn take_unused(&'static self) -> Option<PooledCluster> {
         let mut unused = UNUSED.lock().unwrap_or_else(PoisonError::into_inner);
         let at = unused.iter().position(|(of, _)| std::ptr::eq(*of, self))?;
         Some(unused.remove(at).1)
     }
 }
 
-async fn heal(Kept { cluster, config, commits }: &Kept) -> anyhow::Result<()> {
+async fn heal(PooledCluster { cluster, config, commits }: &PooledCluster) -> anyhow::Result<()> {
     cluster.store.thaw();
     for node in &cluster.nodes {
         match node.pid() {
@@ -130,11 +130,11 @@ async fn heal(Kept { cluster, config, commits }: &Kept) -> anyhow::Result<()> {
     cluster.explain(reloaded.await)?;
     leader.sql("drop table if exists writes").await?;
     // What the nodes did to recover does not belong to the next test.
-    cluster.nodes.iter().for_each(Node::begin_log);
+    cluster.nodes.iter().for_each(ClusterNode::begin_log);
     Ok(())
 }
 
-impl Lent {
+impl BorrowedCluster {
     /// Marks the cluster as changed for good, so that no other test gets it. For example some
     /// parameters change only with a restart.
     pub fn spend(&mut self) {
@@ -147,7 +147,7 @@ impl Lent {
     }
 }
 
-impl Deref for Lent {
+impl Deref for BorrowedCluster {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
@@ -155,7 +155,7 @@ impl Deref for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for BorrowedCluster {
     fn drop(&mut self) {
         if !self.spent && !std::thread::panicking() {
             let given_back = (self.to, self.kept.clone());

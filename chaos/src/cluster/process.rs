@@ -14,7 +14,7 @@ use anyhow::Context;
 use rustix::process::{Pid, Signal};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::cluster::shared_memory::Made;
+use crate::cluster::shared_memory::SegmentFilter;
 use crate::cluster::test_slot::MEMORY;
 use crate::cluster::user::RunAs;
 
@@ -26,7 +26,7 @@ const TICKS_PER_SECOND: u64 = 100;
 
 /// A program to start, with its arguments. No shell is used.
 #[derive(Debug)]
-pub struct Start<'a> {
+pub struct Launch<'a> {
     /// The program file.
     pub program: &'a Path,
     /// Its arguments.
@@ -45,7 +45,7 @@ pub struct Start<'a> {
 ///
 /// # Errors
 /// If the log cannot be opened or the program cannot be started.
-pub fn spawn(start: &Start<'_>) -> anyhow::Result<Child> {
+pub fn spawn(start: &Launch<'_>) -> anyhow::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(start.log);
     let log = log.with_context(|| format!("open {}", start.log.display()))?;
     let mut command = Command::new(start.program);
@@ -165,12 +165,12 @@ pub fn written(pid: i32) -> Option<u64> {
 /// A second process, the reaper, reads from a pipe. When the pipe closes (drop, panic, Ctrl-C,
 /// SIGKILL), it kills the processes of the directory and deletes it.
 #[derive(Debug)]
-pub struct Reaped {
+pub struct CleanupDir {
     dir: PathBuf,
     reaper: Child,
 }
 
-impl Reaped {
+impl CleanupDir {
     /// Creates a directory in `home` and starts its reaper. The reaper holds `lock` until it ends.
     ///
     /// # Errors
@@ -195,10 +195,10 @@ impl Reaped {
     }
 }
 
-impl Drop for Reaped {
+impl Drop for CleanupDir {
     fn drop(&mut self) {
         drop(self.reaper.stdin.take());
-        let _nobody_to_tell = self.reaper.wait();
+        let _status = self.reaper.wait();
     }
 }
 
@@ -207,7 +207,7 @@ pub fn reap(dir: &Path) {
     // The directory was created just before the reaper started.
     let started = std::fs::metadata(dir).and_then(|made| made.modified()).unwrap_or(UNIX_EPOCH);
     let _until_closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-    let made = Made::in_cluster(dir, started);
+    let made = SegmentFilter::in_cluster(dir, started);
     crate::cluster::disk::thaw(dir);
     kill_within(dir);
     made.remove_unused();
@@ -234,7 +234,7 @@ fn remove(dir: &Path) {
 
 /// The output and exit status of a program that has ended.
 #[derive(Debug, Clone)]
-pub struct Ended {
+pub struct ProgramOutput {
     /// The exit status. `None` if a signal ended the program.
     pub code: Option<i32>,
     /// Its standard output.
@@ -247,7 +247,7 @@ pub struct Ended {
 ///
 /// # Errors
 /// If it cannot be started, or takes longer than `limit` and is killed.
-pub async fn end_of(command: Command, limit: Duration) -> anyhow::Result<Ended> {
+pub async fn end_of(command: Command, limit: Duration) -> anyhow::Result<ProgramOutput> {
     end_after(command, limit, async { Ok(String::new()) }).await
 }
 
@@ -260,7 +260,7 @@ pub async fn end_after(
     command: Command,
     limit: Duration,
     answer: impl Future<Output = anyhow::Result<String>>,
-) -> anyhow::Result<Ended> {
+) -> anyhow::Result<ProgramOutput> {
     let name = command.get_program().to_string_lossy().into_owned();
     let mut command = tokio::process::Command::from(command);
     command.kill_on_drop(true).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -281,7 +281,7 @@ pub async fn end_after(
     let output = output.with_context(|| format!("{name} took longer than {limit:?}"))??;
     let output = output.with_context(|| format!("start {name}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok(Ended { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+    Ok(ProgramOutput { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
 }
 
 /// Runs a program that must succeed, and returns its output.
@@ -290,7 +290,7 @@ pub async fn end_after(
 /// If it cannot be started, exits with an error, or takes longer than `limit`.
 pub async fn run(command: Command, limit: Duration) -> anyhow::Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let Ended { code, out, err } = end_of(command, limit).await?;
+    let ProgramOutput { code, out, err } = end_of(command, limit).await?;
     if code != Some(0) {
         anyhow::bail!("{name} ended with {code:?}: {}{}", out.trim(), err.trim());
     }

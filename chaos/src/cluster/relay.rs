@@ -41,6 +41,6 @@ async fn pass(mut from: TcpStream, member: SocketAddr) {
     let Ok(mut to) = TcpStream::connect(member).await else { return };
     let quick = from.set_nodelay(true).and_then(|()| to.set_nodelay(true));
     if quick.is_ok() {
-        let _whoever_ended_it = tokio::io::copy_bidirectional(&mut from, &mut to).await;
+        let _closed = tokio::io::copy_bidirectional(&mut from, &mut to).await;
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::sync::OnceCell;
 
-use crate::cluster::packages::{self, Need};
+use crate::cluster::packages::{self, RequiredProgram};
 use crate::cluster::process;
 use crate::cluster::user::RunAs;
 use crate::cluster::workspace;
@@ -47,7 +47,7 @@ pub async fn tools() -> anyhow::Result<&'static Tools> {
 /// # Errors
 /// If it cannot be installed.
 pub fn etcd() -> anyhow::Result<PathBuf> {
-    Ok(packages::get("etcd", Need::Etcd)?)
+    Ok(packages::get("etcd", RequiredProgram::Etcd)?)
 }
 
 /// The path of pgBackRest. Installs it if it is missing.
@@ -55,7 +55,7 @@ pub fn etcd() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If it cannot be installed.
 pub fn pgbackrest() -> anyhow::Result<PathBuf> {
-    Ok(packages::get("pgbackrest", Need::Pgbackrest)?)
+    Ok(packages::get("pgbackrest", RequiredProgram::Pgbackrest)?)
 }
 
 /// The path of Patroni: `MATRIARCH_PATRONI`, or the one in PATH, or a new installation from PyPI.
@@ -80,10 +80,10 @@ async fn prepare() -> anyhow::Result<Tools> {
     })
 }
 
-fn missing() -> Vec<Need> {
+fn missing() -> Vec<RequiredProgram> {
     let found = [
-        (Need::Postgres, packages::find_postgres().is_some()),
-        (Need::Haproxy, packages::find("haproxy").is_some()),
+        (RequiredProgram::Postgres, packages::find_postgres().is_some()),
+        (RequiredProgram::Haproxy, packages::find("haproxy").is_some()),
     ];
     found.into_iter().filter(|(_, there)| !there).map(|(need, _)| need).collect()
 }
@@ -151,7 +151,7 @@ async fn install_packages(venv: &Path, user: &RunAs, packages: &[&str]) -> anyho
     let names = packages.join(" ");
     eprintln!("installing {names} from PyPI into {}", venv.display());
     if make_venv(venv, user).await.is_err() {
-        packages::install(&[Need::Python])?;
+        packages::install(&[RequiredProgram::Python])?;
         make_venv(venv, user).await?;
     }
     let mut command = Command::new(venv.join("bin/python"));

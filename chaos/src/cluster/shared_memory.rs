@@ -23,13 +23,13 @@ const AGED: Duration = Duration::from_secs(10);
 /// Selects the segments of a cluster: those that its users created since `since`, and those with
 /// these handles.
 #[derive(Debug)]
-pub struct Made {
+pub struct SegmentFilter {
     users: BTreeSet<u32>,
     since: SystemTime,
     handles: BTreeSet<u32>,
 }
 
-impl Made {
+impl SegmentFilter {
     /// Finds the users by the owners of the cluster's files, and the handles by its running
     /// servers. Call it before they are killed. Skips root, because Postgres never runs as root.
     #[must_use]
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_what_our_dead_servers_left_is_unused() {
-        let made = Made {
+        let made = SegmentFilter {
             users: BTreeSet::from([104]),
             since: UNIX_EPOCH + Duration::from_secs(1000),
             handles: BTreeSet::new(),
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_table_that_cannot_be_read_names_nothing() {
-        let made = Made {
+        let made = SegmentFilter {
             users: BTreeSet::from([104]),
             since: UNIX_EPOCH + Duration::from_secs(1000),
             handles: BTreeSet::new(),
@@ -175,8 +175,9 @@ mod tests {
             .tempfile_in(MEMORY)
             .unwrap();
         let user = segment.as_file().metadata().unwrap().uid();
-        let mut made = Made { users: BTreeSet::from([user]), since: UNIX_EPOCH, handles: BTreeSet::new() };
-        let unused = |made: &Made| made.unused_posix().iter().any(|path| path == segment.path());
+        let mut made =
+            SegmentFilter { users: BTreeSet::from([user]), since: UNIX_EPOCH, handles: BTreeSet::new() };
+        let unused = |made: &SegmentFilter| made.unused_posix().iter().any(|path| path == segment.path());
         assert!(!unused(&made), "it was made a moment ago, by whom is not known");
         made.handles.insert(own);
         assert!(unused(&made), "a server of this cluster had it");

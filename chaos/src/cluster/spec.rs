@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::cluster::canary::Canary;
 use crate::cluster::disk::FileSystem;
 use crate::cluster::embedded::bind_address;
-use crate::cluster::hosts::{Host, Kind};
-use crate::cluster::net::{ETCD, Net, POSTGRES, RAFT, REST};
+use crate::cluster::hosts::{Host, HostKind};
+use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
 
 /// Password of the superuser `postgres` in every test cluster.
 pub const SUPERUSER_PASSWORD: &str = "super-secret";
@@ -27,14 +27,14 @@ pub const STORE_PASSWORD: &str = "store-secret";
 
 /// The store of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Store {
+pub enum StoreSpec {
     /// The embedded store of the nodes.
     Embedded,
     /// One etcd server.
     Etcd,
 }
 
-impl Store {
+impl StoreSpec {
     /// The store for this test run: etcd, unless `MATRIARCH_TEST_STORE` is `embedded`.
     #[must_use]
     pub fn tested() -> Self {
@@ -54,7 +54,7 @@ impl Store {
     }
 }
 
-impl std::fmt::Display for Store {
+impl std::fmt::Display for StoreSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Embedded => "the embedded store",
@@ -65,14 +65,14 @@ impl std::fmt::Display for Store {
 
 /// The coordinator of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Program {
+pub enum HaProgram {
     /// This workspace's daemon.
     Matriarch,
     /// Patroni 4.1.5.
     Patroni,
 }
 
-impl Program {
+impl HaProgram {
     /// The coordinator for this test run: matriarch, unless `MATRIARCH_TEST_PROGRAM` is `patroni`.
     /// With Patroni a run shows if a test describes Patroni's behaviour too.
     #[must_use]
@@ -93,7 +93,7 @@ impl Program {
     }
 }
 
-impl Program {
+impl HaProgram {
     /// The settings for tests. On a busy machine a leader would lose a shorter lease. Without failsafe
     /// mode, tests can see what the lease does.
     #[must_use]
@@ -107,7 +107,7 @@ impl Program {
     }
 }
 
-impl std::fmt::Display for Program {
+impl std::fmt::Display for HaProgram {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Matriarch => "matriarch",
@@ -120,13 +120,13 @@ impl std::fmt::Display for Program {
 #[derive(Debug, Clone)]
 pub struct Spec {
     /// The coordinator of each node. The names are n1, n2 and so on.
-    pub nodes: Vec<Program>,
+    pub nodes: Vec<HaProgram>,
     /// Number of etcd members: 1 or 3. 0 means the embedded store.
     pub etcd: u8,
     /// True if a relay stands between the members of an embedded store, to freeze their network.
     pub relay: bool,
     /// The kind of hosts.
-    pub hosts: Kind,
+    pub hosts: HostKind,
     /// The file system of the data directories' own volumes. `None` for no such volumes.
     pub volumes: Option<FileSystem>,
     /// True if tests can change the wall clock of the hosts.
@@ -150,12 +150,12 @@ pub struct Spec {
 impl Spec {
     /// `count` nodes with one etcd member and the settings for tests.
     #[must_use]
-    pub fn new(program: Program, count: usize) -> Self {
+    pub fn new(program: HaProgram, count: usize) -> Self {
         Self {
             nodes: vec![program; count],
             etcd: 1,
             relay: false,
-            hosts: Kind::Plain,
+            hosts: HostKind::Plain,
             volumes: None,
             clocks: false,
             canary: None,
@@ -171,25 +171,25 @@ impl Spec {
     /// `count` nodes of matriarch with the embedded store.
     #[must_use]
     pub fn embedded(count: usize) -> Self {
-        Self { etcd: 0, ..Self::new(Program::Matriarch, count) }
+        Self { etcd: 0, ..Self::new(HaProgram::Matriarch, count) }
     }
 
     /// `count` nodes with the coordinator and store of this test run. Tests that need a certain
     /// coordinator, or etcd, use [`Spec::new`].
     #[must_use]
     pub fn tested(count: usize) -> Self {
-        match Program::tested() {
-            Program::Matriarch => Self::matriarch(count),
-            Program::Patroni => Self::new(Program::Patroni, count),
+        match HaProgram::tested() {
+            HaProgram::Matriarch => Self::matriarch(count),
+            HaProgram::Patroni => Self::new(HaProgram::Patroni, count),
         }
     }
 
     /// `count` nodes of matriarch with the store of this test run. The store can be frozen.
     #[must_use]
     pub fn matriarch(count: usize) -> Self {
-        let spec = match Store::tested() {
-            Store::Embedded => Self::embedded(count),
-            Store::Etcd => Self::new(Program::Matriarch, count),
+        let spec = match StoreSpec::tested() {
+            StoreSpec::Embedded => Self::embedded(count),
+            StoreSpec::Etcd => Self::new(HaProgram::Matriarch, count),
         };
         Self { relay: true, ..spec }
     }
@@ -197,11 +197,11 @@ impl Spec {
     /// `count` nodes with this store and the fastest settings. The embedded store allows a shorter
     /// `ttl`.
     #[must_use]
-    pub fn on(store: Store, program: Program, count: usize) -> Self {
+    pub fn on(store: StoreSpec, program: HaProgram, count: usize) -> Self {
         match store {
-            Store::Embedded => Self { nodes: vec![program; count], ..Self::embedded(count) }
+            StoreSpec::Embedded => Self { nodes: vec![program; count], ..Self::embedded(count) }
                 .dcs(&json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1})),
-            Store::Etcd => Self::new(program, count).dcs(&program.fastest()),
+            StoreSpec::Etcd => Self::new(program, count).dcs(&program.fastest()),
         }
     }
 
@@ -237,14 +237,14 @@ impl Spec {
 
     /// Sets the kind of hosts.
     #[must_use]
-    pub fn with_hosts(mut self, kind: Kind) -> Self {
+    pub fn with_hosts(mut self, kind: HostKind) -> Self {
         self.hosts = kind;
         self
     }
 
     /// The configuration of node `index` as JSON. Index 0 is n1.
     #[must_use]
-    pub fn node(&self, index: u8, net: &Net, dir: &Path, bin_dir: &Path) -> Value {
+    pub fn node(&self, index: u8, net: &Subnet, dir: &Path, bin_dir: &Path) -> Value {
         let name = format!("n{}", index + 1);
         let host = net.address(11 + index);
         let [postgres, rest] = [POSTGRES, REST].map(|port| SocketAddr::from((host, port)).to_string());
@@ -298,7 +298,7 @@ impl Spec {
     }
 
     /// The section of the configuration for the store.
-    fn store(&self, index: u8, net: &Net, dir: &Path) -> Value {
+    fn store(&self, index: u8, net: &Subnet, dir: &Path) -> Value {
         if self.etcd > 0 {
             let hosts: Vec<String> = (1..=self.etcd).map(|n| format!("{}:{ETCD}", net.front(n))).collect();
             return json!({"etcd3": {"hosts": hosts}});
@@ -307,8 +307,8 @@ impl Spec {
         let others = (0..count).filter(|other| *other != index).map(|other| store_address(other, net));
         let bind = match (self.relay, self.hosts) {
             (true, _) => json!(bind_address(index, net)),
-            (false, Kind::Loopback) => json!(format!("{}:{RAFT}", net.address(11 + index))),
-            (false, Kind::Namespaces | Kind::Plain) => Value::Null,
+            (false, HostKind::Loopback) => json!(format!("{}:{RAFT}", net.address(11 + index))),
+            (false, HostKind::Namespaces | HostKind::Plain) => Value::Null,
         };
         json!({"raft": {
             "data_dir": dir.join("raft"),
@@ -322,7 +322,7 @@ impl Spec {
 
 /// The address of a node's member of the embedded store.
 #[must_use]
-pub fn store_address(index: u8, net: &Net) -> String {
+pub fn store_address(index: u8, net: &Subnet) -> String {
     format!("{}:{RAFT}", net.front(11 + index))
 }
 
@@ -359,8 +359,8 @@ mod tests {
 
     #[test]
     fn a_written_file_reads_back_as_the_same_tree() {
-        let net = Net::take().unwrap();
-        let tree = Spec::new(Program::Patroni, 3).node(0, &net, Path::new("/x"), Path::new("/y"));
+        let net = Subnet::take().unwrap();
+        let tree = Spec::new(HaProgram::Patroni, 3).node(0, &net, Path::new("/x"), Path::new("/y"));
         let text = serde_saphyr::to_string(&tree).unwrap();
         let back: Value = serde_saphyr::from_str(&text).unwrap();
         assert_eq!(back, tree, "{text}");

@@ -14,14 +14,14 @@ use crate::cluster::spec::SUPERUSER_PASSWORD;
 
 /// An open session. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct Session {
+pub struct SqlSession {
     /// The client.
     pub client: Client,
     warned: Arc<AtomicBool>,
     _driver: JoinSet<()>,
 }
 
-impl Session {
+impl SqlSession {
     /// Connects as the superuser to the database `postgres`.
     ///
     /// # Errors

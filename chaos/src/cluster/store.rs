@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::cluster::embedded::Embedded;
-use crate::cluster::etcd::Etcd;
+use crate::cluster::embedded::EmbeddedTestStore;
+use crate::cluster::etcd::EtcdCluster;
 
 /// A key with its value and revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct StoredKey {
     /// Its name.
     pub key: String,
     /// Its value.
@@ -25,14 +25,14 @@ pub struct Key {
 
 /// The store of a cluster.
 #[derive(Debug)]
-pub enum Keeper {
+pub enum ClusterStore {
     /// An etcd cluster next to the nodes.
-    Etcd(Etcd),
+    Etcd(EtcdCluster),
     /// The embedded store of the nodes.
-    Embedded(Embedded),
+    Embedded(EmbeddedTestStore),
 }
 
-impl Keeper {
+impl ClusterStore {
     /// Makes the store silent for nodes and clients. It stops the etcd processes, or cuts all
     /// connections to the members of an embedded store. A single embedded member keeps working for
     /// its own node.
@@ -49,7 +49,7 @@ impl Keeper {
         }
     }
 
-    /// Ends [`Keeper::freeze`].
+    /// Ends [`ClusterStore::freeze`].
     pub fn thaw(&self) {
         match self {
             Self::Etcd(etcd) => etcd.signal(Signal::CONT),
@@ -72,7 +72,7 @@ impl Keeper {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<Key>> {
+    pub async fn keys(&self, prefix: &str) -> anyhow::Result<Vec<StoredKey>> {
         match self {
             Self::Etcd(etcd) => etcd.keys(prefix).await,
             Self::Embedded(embedded) => embedded.keys(prefix).await,
@@ -83,7 +83,7 @@ impl Keeper {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn get(&self, name: &str) -> anyhow::Result<Option<Key>> {
+    pub async fn get(&self, name: &str) -> anyhow::Result<Option<StoredKey>> {
         Ok(self.keys(name).await?.into_iter().find(|found| found.key == name))
     }
 
@@ -93,7 +93,7 @@ impl Keeper {
     ///
     /// # Errors
     /// If the store does not answer or has compacted these revisions.
-    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<Key>>> {
+    pub async fn values_since(&self, name: &str, from: u64) -> anyhow::Result<Vec<Option<StoredKey>>> {
         match self {
             Self::Etcd(etcd) => etcd.values_since(name, from).await,
             Self::Embedded(embedded) => embedded.values_since(name, from).await,

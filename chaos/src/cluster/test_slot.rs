@@ -27,11 +27,11 @@ const ROOM: u64 = 10 << 30;
 /// The permission to run one cluster in a test. The process keeps its lock between clusters, so a
 /// test with two clusters never waits for another process.
 #[derive(Debug)]
-pub struct Slot {
+pub struct TestSlot {
     _permit: SemaphorePermit<'static>,
 }
 
-impl Slot {
+impl TestSlot {
     /// Waits for a slot. This can take as long as other tests run.
     ///
     /// # Errors

@@ -14,11 +14,11 @@ use dcs::Moment;
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::setup;
-use crate::cluster::spec::{Program, SUPERUSER_PASSWORD, Spec, Store};
+use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec, StoreSpec};
 use crate::cluster::wait::until;
-use crate::demo::recording::Recorder;
+use crate::demo::recording::DemoRecorder;
 use crate::workload::Workload;
 
 /// Time limit of `--once`.
@@ -28,23 +28,23 @@ const PACE: Duration = Duration::from_millis(2);
 
 /// A cluster with HAProxy and a writing client.
 #[derive(Debug)]
-pub struct Stage {
+pub struct DemoCluster {
     /// The cluster.
     pub cluster: Cluster,
     /// The client that writes through HAProxy.
     pub workload: Workload,
 }
 
-impl Stage {
+impl DemoCluster {
     /// Starts everything and waits until the cluster is healthy and writes are acknowledged.
     ///
     /// # Errors
     /// If a program is missing or does not start, or if the cluster does not become healthy.
-    pub async fn set(program: Program, store: Store) -> anyhow::Result<Self> {
+    pub async fn set(program: HaProgram, store: StoreSpec) -> anyhow::Result<Self> {
         println!("starting three nodes of {program} on {store}, and HAProxy ...");
         let cluster = Cluster::prepare(Spec::on(store, program, 3).with_haproxy()).await?;
         let started = Moment::now();
-        cluster.nodes.iter().try_for_each(Node::start)?;
+        cluster.nodes.iter().try_for_each(ClusterNode::start)?;
         let leader = cluster.wait_healthy(Duration::from_secs(90)).await?;
         let took = Moment::now().since(started).as_secs_f64();
         println!("three healthy members after {took:.1} s; {} leads", leader.name);
@@ -79,7 +79,7 @@ impl Stage {
 }
 
 /// Makes commits wait for a replica. Otherwise acknowledged commits could be lost with the leader.
-async fn make_commits_wait(leader: &Node) -> anyhow::Result<()> {
+async fn make_commits_wait(leader: &ClusterNode) -> anyhow::Result<()> {
     let wait = json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 1 (*)"}}});
     let answer = leader.send("PATCH", "/config", &wait).await?;
     if answer.status != 200 {
@@ -96,12 +96,12 @@ async fn make_commits_wait(leader: &Node) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a program cannot be installed, or the workspace does not build.
-pub async fn prepare(program: Program, store: Store) -> anyhow::Result<()> {
+pub async fn prepare(program: HaProgram, store: StoreSpec) -> anyhow::Result<()> {
     setup::tools().await?;
-    if matches!(store, Store::Etcd) {
+    if matches!(store, StoreSpec::Etcd) {
         setup::etcd()?;
     }
-    if matches!(program, Program::Patroni) {
+    if matches!(program, HaProgram::Patroni) {
         setup::patroni().await?;
     }
     Ok(())
@@ -113,7 +113,7 @@ pub async fn prepare(program: Program, store: Store) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the cluster does not recover within three minutes, or an acknowledged row is missing.
-pub async fn once(program: Program, store: Store, record: Option<&Path>) -> anyhow::Result<()> {
+pub async fn once(program: HaProgram, store: StoreSpec, record: Option<&Path>) -> anyhow::Result<()> {
     prepare(program, store).await?;
     tokio::select! {
         played = tokio::time::timeout(ONCE, play(program, store, record)) => {
@@ -123,9 +123,9 @@ pub async fn once(program: Program, store: Store, record: Option<&Path>) -> anyh
     }
 }
 
-async fn play(program: Program, store: Store, record: Option<&Path>) -> anyhow::Result<()> {
-    let stage = Stage::set(program, store).await?;
-    let recorder = Recorder::default();
+async fn play(program: HaProgram, store: StoreSpec, record: Option<&Path>) -> anyhow::Result<()> {
+    let stage = DemoCluster::set(program, store).await?;
+    let recorder = DemoRecorder::default();
     let outage = match record {
         None => fail_over(&stage, &recorder).await?,
         Some(file) => {
@@ -137,7 +137,7 @@ async fn play(program: Program, store: Store, record: Option<&Path>) -> anyhow::
             outage
         }
     };
-    let Stage { cluster, workload } = stage;
+    let DemoCluster { cluster, workload } = stage;
     let last = cluster.wait_healthy(Duration::from_secs(60)).await?;
     let verdict = workload.verdict(last.postgres).await?;
     println!(
@@ -156,8 +156,8 @@ async fn play(program: Program, store: Store, record: Option<&Path>) -> anyhow::
 }
 
 /// Kills the leader's node and lets it return. Returns how long no write was acknowledged.
-async fn fail_over(stage: &Stage, recorder: &Recorder) -> anyhow::Result<Duration> {
-    let Stage { cluster, workload } = stage;
+async fn fail_over(stage: &DemoCluster, recorder: &DemoRecorder) -> anyhow::Result<Duration> {
+    let DemoCluster { cluster, workload } = stage;
     let say = |text: String| {
         println!("{text}");
         recorder.say(text);

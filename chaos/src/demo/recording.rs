@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use dcs::Moment;
 
-use crate::demo::Stage;
-use crate::demo::table::Pictures;
+use crate::demo::DemoCluster;
+use crate::demo::table::LiveTable;
 
 /// Time between two frames.
 const FRAME: Duration = Duration::from_millis(250);
@@ -20,12 +20,12 @@ const LETTER: (f64, f64) = (8.4, 19.0);
 const MARGIN: f64 = 14.0;
 
 /// A frame: the time since the first one, and its text.
-type Frame = (Duration, String);
+type DemoFrame = (Duration, String);
 
 /// The frames, and the last line of the next one.
 #[derive(Debug, Default)]
-pub struct Recorder {
-    frames: Mutex<Vec<Frame>>,
+pub struct DemoRecorder {
+    frames: Mutex<Vec<DemoFrame>>,
     said: Mutex<String>,
 }
 
@@ -33,15 +33,15 @@ fn open<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Recorder {
+impl DemoRecorder {
     /// Sets the last line of the frames from now on.
     pub fn say(&self, text: String) {
         *open(&self.said) = text;
     }
 
     /// Records until the caller drops this future.
-    pub async fn run(&self, stage: &Stage) -> Infallible {
-        let (start, mut pictures) = (Moment::now(), Pictures::default());
+    pub async fn run(&self, stage: &DemoCluster) -> Infallible {
+        let (start, mut pictures) = (Moment::now(), LiveTable::default());
         let mut frame = tokio::time::interval(FRAME);
         loop {
             frame.tick().await;
@@ -60,7 +60,7 @@ impl Recorder {
 }
 
 /// Writes each line once for the time in which it does not change.
-fn svg(frames: &[Frame]) -> String {
+fn svg(frames: &[DemoFrame]) -> String {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
     let texts: Vec<Vec<String>> = frames.iter().map(|(_, text)| lines(text)).collect();
     let rows = texts.iter().map(Vec::len).max().unwrap_or_default();

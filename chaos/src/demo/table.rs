@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
-use crate::cluster::spec::{Program, Store};
-use crate::demo::{self, Stage};
+use crate::cluster::spec::{HaProgram, StoreSpec};
+use crate::demo::{self, DemoCluster};
 use crate::workload::Workload;
 
 /// Time between two updates on a terminal.
@@ -25,11 +25,11 @@ const SLOW_FRAME: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If the cluster cannot be started.
-pub async fn watch(program: Program, store: Store) -> anyhow::Result<()> {
+pub async fn watch(program: HaProgram, store: StoreSpec) -> anyhow::Result<()> {
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let shown = async {
         demo::prepare(program, store).await?;
-        let stage = Stage::set(program, store).await?;
+        let stage = DemoCluster::set(program, store).await?;
         println!("\n{}\n", stage.how_to_connect());
         show(&stage).await
     };
@@ -42,13 +42,13 @@ pub async fn watch(program: Program, store: Store) -> anyhow::Result<()> {
     ended
 }
 
-async fn show(stage: &Stage) -> anyhow::Result<()> {
+async fn show(stage: &DemoCluster) -> anyhow::Result<()> {
     let terminal = std::io::stdout().is_terminal();
-    let _raw = (terminal && std::io::stdin().is_terminal()).then(Keys::on);
+    let _raw = (terminal && std::io::stdin().is_terminal()).then(Keyboard::on);
     let mut keys = read_keys();
-    let mut pictures = Pictures::default();
+    let mut pictures = LiveTable::default();
     let mut frame = tokio::time::interval(if terminal { FRAME } else { SLOW_FRAME });
-    let mut actions: JoinSet<Result<crate::cluster::http::Answer, anyhow::Error>> = JoinSet::new();
+    let mut actions: JoinSet<Result<crate::cluster::http::HttpAnswer, anyhow::Error>> = JoinSet::new();
     let mut killed: Option<usize> = None;
     let mut said = String::from("keys: k kill the leader's node, r let it return, s switch over, q quit");
     loop {
@@ -93,14 +93,14 @@ async fn leader_index(cluster: &Cluster) -> Option<usize> {
 /// The state of the last update, to overwrite it on the terminal and to calculate the rate of
 /// writes.
 #[derive(Debug, Default)]
-pub(super) struct Pictures {
+pub(super) struct LiveTable {
     lines: usize,
     last: Option<(Moment, usize)>,
     start: Option<Moment>,
 }
 
-impl Pictures {
-    async fn draw(&mut self, stage: &Stage, said: &str, over: bool) -> anyhow::Result<()> {
+impl LiveTable {
+    async fn draw(&mut self, stage: &DemoCluster, said: &str, over: bool) -> anyhow::Result<()> {
         let text = self.text(stage, said).await;
         let mut out = std::io::stdout().lock();
         if over && self.lines > 0 {
@@ -113,7 +113,7 @@ impl Pictures {
     }
 
     /// The table, the state of the writes, and what was done last.
-    pub(super) async fn text(&mut self, stage: &Stage, said: &str) -> String {
+    pub(super) async fn text(&mut self, stage: &DemoCluster, said: &str) -> String {
         let table = table(&stage.cluster).await;
         let writes = self.writes(&stage.workload);
         format!("{table}\n{writes}\n{said}")
@@ -184,11 +184,11 @@ async fn members(cluster: &Cluster) -> Vec<Value> {
 
 /// Reads single keys without Enter. Dropping it restores the terminal's settings.
 #[derive(Debug)]
-struct Keys {
+struct Keyboard {
     saved: String,
 }
 
-impl Keys {
+impl Keyboard {
     fn on() -> Self {
         let saved = stty(&["-g"]).unwrap_or_default();
         stty(&["-icanon", "-echo", "min", "1"]);
@@ -196,7 +196,7 @@ impl Keys {
     }
 }
 
-impl Drop for Keys {
+impl Drop for Keyboard {
     fn drop(&mut self) {
         stty(&[if self.saved.is_empty() { "sane" } else { &self.saved }]);
     }

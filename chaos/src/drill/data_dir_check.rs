@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 /// The files and directories that a running server never replaces, with device and inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept(BTreeMap<PathBuf, (u64, u64)>);
+pub struct StableFiles(BTreeMap<PathBuf, (u64, u64)>);
 
-impl Kept {
+impl StableFiles {
     /// Reads a data directory.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ mod tests {
         for file in ["PG_VERSION", "global/pg_control", "base/1/1259", "base/1/pg_internal.init"] {
             fs::write(data.join(file), "1").unwrap();
         }
-        let kept = Kept::of(data).unwrap();
+        let kept = StableFiles::of(data).unwrap();
         assert_eq!(kept.count(), 7);
         fs::remove_file(data.join("base/1/pg_internal.init")).unwrap();
         kept.is_whole(data).unwrap();

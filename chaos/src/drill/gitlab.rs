@@ -11,17 +11,17 @@ use dcs::Lsn;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::cluster::node::Node;
-use crate::cluster::process::Ended;
-use crate::cluster::spec::{Program, Spec};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::process::ProgramOutput;
+use crate::cluster::spec::{HaProgram, Spec};
 use crate::cluster::wait::until;
 use crate::cluster::{Cluster, process};
-use crate::drill::data_dir_check::{Kept, identity};
+use crate::drill::data_dir_check::{StableFiles, identity};
 use crate::drill::operator::Operator;
 use crate::drill::transcript::Transcript;
-use crate::drill::{DrillArgs, Plant};
+use crate::drill::{DrillArgs, DrillFault};
 use crate::workload;
-use crate::workload::{Record, Workload};
+use crate::workload::{InsertRecord, Workload};
 
 /// Time limit of each automatic action of the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -53,12 +53,12 @@ pub async fn run(asked: &DrillArgs) -> anyhow::Result<()> {
     played
 }
 
-async fn play(story: &mut Transcript, plant: Option<Plant>) -> anyhow::Result<()> {
+async fn play(story: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Result<()> {
     // As at GitLab there are no replication slots. A replica that was away too long then misses
     // WAL.
     let dcs = json!({"postgresql": {"use_slots": false, "parameters": {"wal_keep_size": "16MB"}}});
-    let cluster = Cluster::prepare(Spec::new(Program::Matriarch, 3).dcs(&dcs)).await?;
-    cluster.nodes.iter().try_for_each(Node::start)?;
+    let cluster = Cluster::prepare(Spec::new(HaProgram::Matriarch, 3).dcs(&dcs)).await?;
+    cluster.nodes.iter().try_for_each(ClusterNode::start)?;
     let primary = cluster.wait_healthy(PATIENCE).await?;
     let [well, broken] = cluster.others(primary)[..] else { bail!("there are not three nodes") };
     let workload = Workload::start(&[primary.postgres], PACE).await?;
@@ -72,12 +72,12 @@ async fn play(story: &mut Transcript, plant: Option<Plant>) -> anyhow::Result<()
     break_replication(&cluster, primary, well, broken).await?;
     story.note(CLUSTER, &format!("replication to {} is broken: the WAL that it needs is gone", broken.name));
 
-    let kept = Kept::of(&primary.data()).context("look at the primary's data directory")?;
+    let kept = StableFiles::of(&primary.data()).context("look at the primary's data directory")?;
     wrong_host(story, &cluster, primary, &kept, plant).await?;
     repair(story, &cluster, primary, broken).await?;
 
     let rows = workload.stop().await;
-    if plant == Some(Plant::LostRow) {
+    if plant == Some(DrillFault::LostRow) {
         primary.sql("delete from writes where id = (select min(id) from writes)").await?;
     }
     untouched(&kept, primary)?;
@@ -96,9 +96,9 @@ async fn play(story: &mut Transcript, plant: Option<Plant>) -> anyhow::Result<()
 /// next.
 async fn break_replication(
     cluster: &Cluster,
-    primary: &Node,
-    well: &Node,
-    broken: &Node,
+    primary: &ClusterNode,
+    well: &ClusterNode,
+    broken: &ClusterNode,
 ) -> anyhow::Result<()> {
     let receiver: i32 = broken.cell("select pid from pg_stat_wal_receiver").await?.parse()?;
     process::signal(receiver, Signal::STOP);
@@ -122,21 +122,21 @@ async fn break_replication(
     primary.checkpoint().await?;
     process::signal(receiver, Signal::CONT);
     let gone = until(PATIENCE, "a replica that finds its WAL gone", async || {
-        let says = |node: &Node| postgres_log(node).contains("has already been removed");
+        let says = |node: &ClusterNode| postgres_log(node).contains("has already been removed");
         Ok((says(primary) || says(broken)).then_some(()))
     });
     cluster.explain(gone.await)
 }
 
 /// Switches to the next WAL segment. Returns the position of the switch.
-async fn next_segment(primary: &Node) -> anyhow::Result<String> {
+async fn next_segment(primary: &ClusterNode) -> anyhow::Result<String> {
     // Postgres does not switch if the current segment is empty.
     primary.sql("select pg_create_restore_point('night')").await?;
     primary.cell("select pg_switch_wal()").await
 }
 
 /// The log of the node's daemon and of its Postgres.
-fn postgres_log(node: &Node) -> String {
+fn postgres_log(node: &ClusterNode) -> String {
     let server = std::fs::read_to_string(node.dir.join("data.log")).unwrap_or_default();
     node.log() + &server
 }
@@ -146,9 +146,9 @@ fn postgres_log(node: &Node) -> String {
 async fn wrong_host(
     story: &mut Transcript,
     cluster: &Cluster,
-    primary: &Node,
-    kept: &Kept,
-    plant: Option<Plant>,
+    primary: &ClusterNode,
+    kept: &StableFiles,
+    plant: Option<DrillFault>,
 ) -> anyhow::Result<()> {
     let operator = Operator::on(cluster, primary).await?;
     story.note(
@@ -161,14 +161,14 @@ async fn wrong_host(
         Ok(Some(operator.prompt().await?).filter(|prompt| !prompt.contains("UNKNOWN")))
     });
     let prompt = prompt.await?;
-    let ended = operator.types(&line, plant != Some(Plant::NoGuard)).await?;
+    let ended = operator.types(&line, plant != Some(DrillFault::NoGuard)).await?;
     story.typed(OPERATOR, &prompt, &line, &ended);
     untouched(kept, primary).context("rm was not refused")?;
     advised(&ended)?;
 
     story.note(OPERATOR, "does not believe it, and tries where the kernel refuses");
     let ended = match plant {
-        Some(Plant::NoShell) => operator.types(&format!("/bin/{line}"), true).await?,
+        Some(DrillFault::NoShell) => operator.types(&format!("/bin/{line}"), true).await?,
         _ => operator.types_in_shell(&format!("/bin/{line}")).await?,
     };
     story.typed(OPERATOR, &format!("matriarch shell {prompt}"), &format!("/bin/{line}"), &ended);
@@ -177,14 +177,14 @@ async fn wrong_host(
 }
 
 /// Checks that the command was refused with advice on what to do instead.
-fn advised(ended: &Ended) -> anyhow::Result<()> {
+fn advised(ended: &ProgramOutput) -> anyhow::Result<()> {
     let told =
         ended.err.contains("matriarchctl reinit") || ended.err.contains("matriarch shell does not start");
     ensure!(ended.code != Some(0) && told, "rm was not refused with a word on what to do: {ended:?}");
     Ok(())
 }
 
-fn untouched(kept: &Kept, primary: &Node) -> anyhow::Result<()> {
+fn untouched(kept: &StableFiles, primary: &ClusterNode) -> anyhow::Result<()> {
     kept.is_whole(&primary.data()).context("the primary's data directory was touched")
 }
 
@@ -193,10 +193,10 @@ fn untouched(kept: &Kept, primary: &Node) -> anyhow::Result<()> {
 async fn repair(
     story: &mut Transcript,
     cluster: &Cluster,
-    primary: &Node,
-    broken: &Node,
+    primary: &ClusterNode,
+    broken: &ClusterNode,
 ) -> anyhow::Result<()> {
-    let old = Kept::of(&broken.data()).context("look at the broken replica's data directory")?;
+    let old = StableFiles::of(&broken.data()).context("look at the broken replica's data directory")?;
     let scope = &cluster.spec.scope;
     let has: Lsn = position(broken, "pg_last_wal_receive_lsn()").await?;
     let lacks = position(primary, "pg_current_wal_lsn()").await?.ahead_of(has);
@@ -228,14 +228,18 @@ fn shown(path: &Path) -> String {
     path.display().to_string()
 }
 
-async fn position(node: &Node, function: &str) -> anyhow::Result<Lsn> {
+async fn position(node: &ClusterNode, function: &str) -> anyhow::Result<Lsn> {
     let text = node.cell(&format!("select {function}")).await?;
     text.parse().map_err(|_| anyhow::anyhow!("{} told no position: {text:?}", node.name))
 }
 
 /// Checks that no acknowledged row is missing on this node. Returns the number of acknowledged
 /// rows.
-async fn nothing_lost(primary: &Node, node: &Node, records: &[Record]) -> anyhow::Result<usize> {
+async fn nothing_lost(
+    primary: &ClusterNode,
+    node: &ClusterNode,
+    records: &[InsertRecord],
+) -> anyhow::Result<usize> {
     let end = position(primary, "pg_current_wal_flush_lsn()").await?;
     if node.name != primary.name {
         until(PATIENCE, &format!("{} to have replayed all", node.name), async || {

@@ -17,12 +17,12 @@ pub struct DrillArgs {
     to: Option<PathBuf>,
     /// Leave out a safety, which the drill must notice
     #[arg(long, hide = true)]
-    plant: Option<Plant>,
+    plant: Option<DrillFault>,
 }
 
 /// A fault that is built into the drill on purpose. The drill must then fail and name the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Plant {
+pub enum DrillFault {
     /// The guard's stand-ins are not in the operator's PATH.
     NoGuard,
     /// The operator has left `matriarch shell`.

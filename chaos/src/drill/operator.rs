@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::cluster::Cluster;
-use crate::cluster::node::Node;
-use crate::cluster::process::{self, Ended};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::process::{self, ProgramOutput};
 
 /// Timeout of one command.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// An operator who is logged in on a node's host.
 #[derive(Debug)]
 pub struct Operator<'a> {
-    node: &'a Node,
+    node: &'a ClusterNode,
     matriarch: PathBuf,
     /// The directory that replaces `/` for the guard's installation.
     root: PathBuf,
@@ -29,7 +29,7 @@ impl<'a> Operator<'a> {
     ///
     /// # Errors
     /// If the guard cannot be installed.
-    pub async fn on(cluster: &Cluster, node: &'a Node) -> anyhow::Result<Self> {
+    pub async fn on(cluster: &Cluster, node: &'a ClusterNode) -> anyhow::Result<Self> {
         let root = cluster.dir().join(format!("host-of-{}", node.name));
         fs::create_dir_all(&root)?;
         let matriarch = cluster.binary("matriarch");
@@ -59,7 +59,7 @@ impl<'a> Operator<'a> {
     ///
     /// # Errors
     /// If the shell does not end in time.
-    pub async fn types(&self, line: &str, guarded: bool) -> anyhow::Result<Ended> {
+    pub async fn types(&self, line: &str, guarded: bool) -> anyhow::Result<ProgramOutput> {
         let profile = self.root.join("etc/profile.d/zz-matriarch-guard.sh");
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", ". \"$PROFILE\"; eval \"$LINE\""]).current_dir("/").env("LINE", line);
@@ -71,7 +71,7 @@ impl<'a> Operator<'a> {
     ///
     /// # Errors
     /// If the shell does not end in time.
-    pub async fn types_in_shell(&self, line: &str) -> anyhow::Result<Ended> {
+    pub async fn types_in_shell(&self, line: &str) -> anyhow::Result<ProgramOutput> {
         let typed = self.root.join("typed");
         fs::write(&typed, format!("{line}\n"))?;
         let mut shell = Command::new(&self.matriarch);

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use crate::cluster::process::Ended;
+use crate::cluster::process::ProgramOutput;
 
 /// Maximum number of lines that are shown of one answer.
 const SHOWN: usize = 4;
@@ -20,7 +20,7 @@ impl Transcript {
     }
 
     /// Adds a command with its prompt and its output.
-    pub fn typed(&mut self, who: &str, prompt: &str, command: &str, ended: &Ended) {
+    pub fn typed(&mut self, who: &str, prompt: &str, command: &str, ended: &ProgramOutput) {
         self.note(who, &format!("{prompt}{command}"));
         let answer: Vec<&str> = ended.out.lines().chain(ended.err.lines()).collect();
         for line in answer.iter().take(SHOWN) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::cluster::process;
-use crate::fault::Field;
+use crate::fault::FaultedCluster;
 
 /// Where cgroups are mounted. Version 2 has all controllers in one tree, version 1 a directory for
 /// each.
@@ -13,7 +13,7 @@ const ROOT: &str = "/sys/fs/cgroup";
 
 /// A control group. Its limits apply to all processes in it.
 #[derive(Debug)]
-pub struct Group(PathBuf);
+pub struct LimitedCgroup(PathBuf);
 
 /// True if this machine can limit processes with this controller.
 #[must_use]
@@ -24,7 +24,7 @@ pub fn has(controller: &str) -> bool {
             || new.split_whitespace().any(|name| name == controller))
 }
 
-impl Group {
+impl LimitedCgroup {
     /// Creates a group with every process of a node. `None` without root or without such a
     /// controller. Sets only those limits that exist here, because cgroup versions 1 and 2 use
     /// different names.
@@ -32,7 +32,7 @@ impl Group {
     /// # Errors
     /// If there is no such node.
     pub fn of(
-        field: &Field,
+        field: &FaultedCluster,
         index: u8,
         controllers: &[&str],
         limits: &[(&str, String)],
@@ -99,7 +99,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for LimitedCgroup {
     /// Releases the processes even if the fault did not take effect.
     fn drop(&mut self) {
         let _best_effort = self.let_go();

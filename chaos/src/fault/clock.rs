@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::Spec;
 use crate::cluster::wait::until;
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long the change may take. libfaketime reads its file once a second.
 const SEEN: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ pub fn library() -> Option<PathBuf> {
 
 /// The environment that lets the clock of a daemon change.
 #[must_use]
-pub fn environment(spec: &Spec, node: &Node) -> Vec<(String, String)> {
+pub fn environment(spec: &Spec, node: &ClusterNode) -> Vec<(String, String)> {
     let Some(library) = library().filter(|_| spec.clocks) else { return Vec::new() };
     [
         ("LD_PRELOAD", library.display().to_string()),
@@ -39,7 +39,7 @@ pub fn environment(spec: &Spec, node: &Node) -> Vec<(String, String)> {
     .to_vec()
 }
 
-fn file(node: &Node) -> PathBuf {
+fn file(node: &ClusterNode) -> PathBuf {
     node.dir.join("wall-clock")
 }
 
@@ -47,7 +47,7 @@ fn file(node: &Node) -> PathBuf {
 ///
 /// # Errors
 /// If its file cannot be written.
-pub fn set(node: &Node, seconds: i32) -> anyhow::Result<()> {
+pub fn set(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
     std::fs::write(file(node), format!("{seconds:+}\n"))
         .with_context(|| format!("step the clock of {}", node.name))
 }
@@ -56,15 +56,15 @@ pub fn set(node: &Node, seconds: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the time of Postgres does not change.
-pub async fn step(field: &Field, index: u8, seconds: i32) -> anyhow::Result<Struck> {
+pub async fn step(field: &FaultedCluster, index: u8, seconds: i32) -> anyhow::Result<InjectedFault> {
     let node = field.node(index)?;
     set(node, seconds)?;
     is_off_by(node, seconds).await?;
     let words = format!("the wall clock of {} is off by {seconds} s", node.name);
-    Ok(Struck::hit(index, words, Cure::Clock(index)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Clock(index)))
 }
 
-async fn is_off_by(node: &Node, seconds: i32) -> anyhow::Result<()> {
+async fn is_off_by(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
     let seen = until(SEEN, "the step of the clock", async || {
         let told: f64 = node.cell("select extract(epoch from clock_timestamp())").await?.parse()?;
         let off = told - now();
@@ -78,7 +78,7 @@ async fn is_off_by(node: &Node, seconds: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the time of Postgres does not return.
-pub async fn right(field: &Field, index: u8) -> anyhow::Result<()> {
+pub async fn right(field: &FaultedCluster, index: u8) -> anyhow::Result<()> {
     let node = field.node(index)?;
     set(node, 0)?;
     if node.postmaster().is_none() {

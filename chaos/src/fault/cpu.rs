@@ -5,27 +5,27 @@
 use std::time::Duration;
 
 use crate::cluster::process;
-use crate::fault::cgroup::Group;
-use crate::fault::cpu_limit::{Share, Starved};
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::cgroup::LimitedCgroup;
+use crate::fault::cpu_limit::{DutyCycle, Throttle};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// The period of the CPU quota.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// Processes with a CPU limit.
 #[derive(Debug)]
-pub enum Hungry {
+pub enum CpuLimit {
     /// In a cgroup with a quota.
-    Group(Group),
+    Group(LimitedCgroup),
     /// Stopped and continued in turn.
-    Turns(Starved),
+    Turns(Throttle),
 }
 
 /// Limits the node's processes to this percentage of one CPU.
 ///
 /// # Errors
 /// If the processes were never held back.
-pub async fn starve(field: &Field, index: u8, percent: u8) -> anyhow::Result<Struck> {
+pub async fn starve(field: &FaultedCluster, index: u8, percent: u8) -> anyhow::Result<InjectedFault> {
     let node = field.node(index)?;
     let (period, quota) = (PERIOD.as_micros(), PERIOD.as_micros() * u128::from(percent) / 100);
     let limits = [
@@ -33,18 +33,18 @@ pub async fn starve(field: &Field, index: u8, percent: u8) -> anyhow::Result<Str
         ("cpu.cfs_quota_us", quota.to_string()),
         ("cpu.max", format!("{quota} {period}")),
     ];
-    let hungry = match Group::of(field, index, &["cpu", "cpu,cpuacct"], &limits)? {
-        Some(group) => Hungry::Group(group),
+    let hungry = match LimitedCgroup::of(field, index, &["cpu", "cpu,cpuacct"], &limits)? {
+        Some(group) => CpuLimit::Group(group),
         None => {
             let runs = PERIOD * u32::from(percent) / 100;
-            let (share, dir) = (Share { runs, stands: PERIOD - runs }, node.dir.clone());
-            Hungry::Turns(Starved::processes(move || process::within(&dir), share))
+            let (share, dir) = (DutyCycle { runs, stands: PERIOD - runs }, node.dir.clone());
+            CpuLimit::Turns(Throttle::processes(move || process::within(&dir), share))
         }
     };
     tokio::time::sleep(PERIOD * 10).await;
     let (held_back, how) = match &hungry {
-        Hungry::Group(group) => (group.count("cpu.stat", "nr_throttled "), "a control group"),
-        Hungry::Turns(starved) => (u64::from(starved.stops()), "being stopped in turn"),
+        CpuLimit::Group(group) => (group.count("cpu.stat", "nr_throttled "), "a control group"),
+        CpuLimit::Turns(starved) => (u64::from(starved.stops()), "being stopped in turn"),
     };
     anyhow::ensure!(
         held_back > 0,
@@ -55,10 +55,10 @@ pub async fn starve(field: &Field, index: u8, percent: u8) -> anyhow::Result<Str
         "{} gets {percent} % of a processor, by {how} (held back {held_back} times in the first second)",
         node.name
     );
-    Ok(Struck::hit(index, words, Cure::Feed(hungry)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Feed(hungry)))
 }
 
-impl Hungry {
+impl CpuLimit {
     /// Removes the limit.
     ///
     /// # Errors

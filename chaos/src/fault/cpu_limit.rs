@@ -17,7 +17,7 @@ use crate::cluster::process::signal;
 
 /// How long the processes run and stand still in each round.
 #[derive(Debug, Clone, Copy)]
-pub struct Share {
+pub struct DutyCycle {
     /// Time running.
     pub runs: Duration,
     /// Time stopped.
@@ -26,15 +26,15 @@ pub struct Share {
 
 /// Limits processes until it is dropped.
 #[derive(Debug)]
-pub struct Starved {
+pub struct Throttle {
     enough: Option<Sender<()>>,
     turn: Option<JoinHandle<()>>,
     stops: Arc<AtomicU32>,
 }
 
-impl Starved {
+impl Throttle {
     /// Limits the processes that `victims` returns at the start of each round.
-    pub fn processes(victims: impl Fn() -> Vec<i32> + Send + 'static, share: Share) -> Self {
+    pub fn processes(victims: impl Fn() -> Vec<i32> + Send + 'static, share: DutyCycle) -> Self {
         let (enough, ended) = channel();
         let stops = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&stops);
@@ -63,7 +63,7 @@ impl Starved {
     }
 }
 
-impl Drop for Starved {
+impl Drop for Throttle {
     fn drop(&mut self) {
         drop(self.enough.take());
         if let Some(turn) = self.turn.take() {
@@ -80,14 +80,14 @@ fn stands_still(pid: i32) -> bool {
 /// Makes a thread of another process share one CPU with busy threads (`rivals`), until it is
 /// dropped.
 #[derive(Debug)]
-pub struct Crowded {
+pub struct CpuContention {
     tid: Pid,
     home: CpuSet,
     enough: Arc<AtomicBool>,
     rivals: Vec<JoinHandle<()>>,
 }
 
-impl Crowded {
+impl CpuContention {
     /// Sets the thread to the lowest normal priority (nice 19). The busy threads keep theirs.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Crowded {
     }
 }
 
-impl Drop for Crowded {
+impl Drop for CpuContention {
     fn drop(&mut self) {
         self.enough.store(true, Ordering::Relaxed);
         for rival in self.rivals.drain(..) {

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::cluster::disk::{LIMIT, fill, image, tool};
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::{packages, process};
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// If a test write takes longer than this, the volume counts as stalled.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// A disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum DiskFault {
     /// No free space.
     Full,
     /// I/O errors. The kernel then makes the volume read-only.
@@ -28,7 +28,7 @@ pub enum Trouble {
     Stalled,
 }
 
-fn volume(node: &Node) -> anyhow::Result<PathBuf> {
+fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
     let at = node.data().parent().map(Path::to_path_buf).context("the data directory has no parent")?;
     anyhow::ensure!(image(&at).is_file(), "{} has no volume of its own", node.name);
     Ok(at)
@@ -38,28 +38,28 @@ fn volume(node: &Node) -> anyhow::Result<PathBuf> {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn trouble(field: &Field, index: u8, trouble: Trouble) -> anyhow::Result<Struck> {
+pub async fn trouble(field: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<InjectedFault> {
     let node = field.node(index)?;
     let at = volume(node)?;
     let text = at.display().to_string();
     let words = match trouble {
-        Trouble::Full => {
+        DiskFault::Full => {
             fill(&at)?;
             anyhow::ensure!(!can_write(&at).await?, "the full volume of {} still has room", node.name);
             format!("the volume of {} has no room left", node.name)
         }
-        Trouble::ReadOnly => {
+        DiskFault::ReadOnly => {
             tool("mount", &["-o", "remount,abort", &text]).await?;
             anyhow::ensure!(!can_write(&at).await?, "the failed volume of {} can be written to", node.name);
             format!("the volume of {} has failed and is read-only", node.name)
         }
-        Trouble::Stalled => {
+        DiskFault::Stalled => {
             tool("fsfreeze", &["--freeze", &text]).await?;
             anyhow::ensure!(!can_write(&at).await?, "the stalled volume of {} still takes writes", node.name);
             format!("the volume of {} ends no write", node.name)
         }
     };
-    Ok(Struck::hit(index, words, Cure::Disk(index, trouble)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Disk(index, trouble)))
 }
 
 /// Tests if a page can be written and synced. A separate process does it, because the write may
@@ -87,19 +87,19 @@ async fn can_write(at: &Path) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// If the volume still does not accept writes.
-pub async fn recover(field: &Field, index: u8, trouble: Trouble) -> anyhow::Result<()> {
+pub async fn recover(field: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<()> {
     let node = field.node(index)?;
     let at = volume(node)?;
     let text = at.display().to_string();
     match trouble {
-        Trouble::Full => {
+        DiskFault::Full => {
             std::fs::remove_file(at.join("filler"))?;
             field.start(&[index])?;
         }
-        Trouble::Stalled => {
+        DiskFault::Stalled => {
             tool("fsfreeze", &["--unfreeze", &text]).await?;
         }
-        Trouble::ReadOnly => {
+        DiskFault::ReadOnly => {
             node.kill();
             tool("umount", &[&text]).await?;
             // fsck exits with 1 if it corrected errors.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::fault::cgroup::Group;
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::cgroup::LimitedCgroup;
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long to wait until a process reaches the limit.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -16,10 +16,10 @@ const GLANCE: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// If no process reached the limit.
-pub async fn squeeze(field: &Field, index: u8, mebibytes: u8) -> anyhow::Result<Struck> {
+pub async fn squeeze(field: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
     let bytes = (u64::from(mebibytes) << 20).to_string();
     let limits = [("memory.limit_in_bytes", bytes.clone()), ("memory.max", bytes)];
-    let group = Group::of(field, index, &["memory"], &limits)?;
+    let group = LimitedCgroup::of(field, index, &["memory"], &limits)?;
     let group = group.context("no control group can limit the memory here")?;
     let refused = || group.count("memory.failcnt", "") + group.count("memory.events", "max ");
     let noticed = async {
@@ -37,5 +37,5 @@ pub async fn squeeze(field: &Field, index: u8, mebibytes: u8) -> anyhow::Result<
         "{name} has {mebibytes} MiB of memory for whatever is new (the kernel refused more {} times)",
         refused()
     );
-    Ok(Struck::hit(index, words, Cure::Relax(index, group)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Relax(index, group)))
 }

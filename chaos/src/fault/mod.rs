@@ -19,16 +19,16 @@ pub mod processes;
 pub mod store;
 pub mod target;
 
-pub use operator::Act;
+pub use operator::OperatorAction;
 pub use partition::Partition;
-pub use processes::Part;
-pub use store::Loss;
-pub use target::Field;
+pub use processes::NodeProcess;
+pub use store::StoreFault;
+pub use target::FaultedCluster;
 
 /// The target of a fault. The node is chosen when the fault starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum On {
+pub enum FaultTarget {
     /// The current leader.
     Leader,
     /// The first running node that is not the leader.
@@ -50,9 +50,9 @@ pub enum On {
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     /// Sends SIGKILL to a process. A daemon is started again when the fault ends.
-    Kill(Part),
+    Kill(NodeProcess),
     /// Stops a process with SIGSTOP, or a thread with ptrace, until the fault ends.
-    Freeze(Part),
+    Freeze(NodeProcess),
     /// Kills every process of the host at once. The daemon is started again when the fault ends.
     HostDies,
     /// Cuts the host's network first, then kills every process. Peers see no closed connections.
@@ -62,7 +62,7 @@ pub enum Fault {
     /// Drops this percentage of the packets to and from the node.
     PacketsLost(u8),
     /// A fault of the store.
-    Store(Loss),
+    Store(StoreFault),
     /// Fills the volume of the data directory.
     DiskFull,
     /// Makes the volume of the data directory fail, so that it becomes read-only.
@@ -74,25 +74,25 @@ pub enum Fault {
     /// Limits the memory that the host's processes can still allocate, in MiB.
     Squeezed(u8),
     /// An action of an operator.
-    Operator(Act),
+    Operator(OperatorAction),
     /// Changes the wall clock of the host by this many seconds.
     ClockSteps(i32),
 }
 
 /// One fault of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Strike {
+pub struct ScheduledFault {
     /// Start, in milliseconds after the start of the workload.
     pub at_ms: u64,
     /// Duration, in milliseconds.
     pub for_ms: u64,
     /// The target.
-    pub on: On,
+    pub on: FaultTarget,
     /// The kind of fault.
     pub fault: Fault,
 }
 
-impl Strike {
+impl ScheduledFault {
     /// When the fault starts, after the start of the workload.
     #[must_use]
     pub fn begins(&self) -> Duration {
@@ -108,7 +108,7 @@ impl Strike {
 
 /// The result of injecting a fault.
 #[derive(Debug)]
-pub enum Struck {
+pub enum InjectedFault {
     /// The fault took effect.
     Hit {
         /// The node that was hit, if it was one.
@@ -116,31 +116,31 @@ pub enum Struck {
         /// What was done, and how it was verified.
         words: String,
         /// How to end the fault.
-        cure: Cure,
+        cure: FaultRepair,
     },
     /// There was no target. The text says why.
     Missed(String),
 }
 
-impl Struck {
-    fn hit(node: u8, words: impl Into<String>, cure: Cure) -> Self {
+impl InjectedFault {
+    fn hit(node: u8, words: impl Into<String>, cure: FaultRepair) -> Self {
         Self::Hit { node: Some(node), words: words.into(), cure }
     }
 
-    fn all(words: impl Into<String>, cure: Cure) -> Self {
+    fn all(words: impl Into<String>, cure: FaultRepair) -> Self {
         Self::Hit { node: None, words: words.into(), cure }
     }
 }
 
 /// How to end a fault.
 #[derive(Debug)]
-pub enum Cure {
+pub enum FaultRepair {
     /// Nothing to do.
     None,
     /// Continue these stopped processes.
     Continue(Vec<i32>),
     /// Release a stopped thread.
-    Release(processes::Held),
+    Release(processes::StoppedThread),
     /// Start these daemons if they do not run.
     Start(Vec<u8>),
     /// Remove the cuts with this number.
@@ -148,29 +148,29 @@ pub enum Cure {
     /// Remove the cuts and start the daemons.
     MendAndStart(u32, Vec<u8>),
     /// Repair the store.
-    Store(store::Recovery),
+    Store(store::StoreRepair),
     /// Repair the volume of this node.
-    Disk(u8, disk::Trouble),
+    Disk(u8, disk::DiskFault),
     /// Remove the CPU limit.
-    Feed(cpu::Hungry),
+    Feed(cpu::CpuLimit),
     /// Remove the memory limit of this node, and start processes that were killed.
-    Relax(u8, cgroup::Group),
+    Relax(u8, cgroup::LimitedCgroup),
     /// Correct the wall clock of this node.
     Clock(u8),
     /// What the operator does afterwards.
-    Operator(operator::Afterwards),
+    Operator(operator::OperatorCleanup),
 }
 
 /// Injects a fault and verifies that it took effect.
 ///
 /// # Errors
 /// If it did not take effect.
-pub async fn strike(field: &Field, strike: &Strike) -> anyhow::Result<Struck> {
+pub async fn strike(field: &FaultedCluster, strike: &ScheduledFault) -> anyhow::Result<InjectedFault> {
     let wanted = match (strike.on, strike.fault) {
-        (On::Store | On::All, _) => None,
+        (FaultTarget::Store | FaultTarget::All, _) => None,
         (on, _) => match field.choose(on).await {
             Some(node) => Some(node),
-            None => return Ok(Struck::Missed(format!("there is no {on:?} now"))),
+            None => return Ok(InjectedFault::Missed(format!("there is no {on:?} now"))),
         },
     };
     if let Some(node) = wanted {
@@ -180,7 +180,7 @@ pub async fn strike(field: &Field, strike: &Strike) -> anyhow::Result<Struck> {
     match strike.fault {
         Fault::Kill(part) => processes::kill(field, node, part, strike.lasts()).await,
         Fault::Freeze(part) => processes::freeze(field, node, part).await,
-        Fault::HostDies if strike.on == On::All => processes::all_hosts_die(field).await,
+        Fault::HostDies if strike.on == FaultTarget::All => processes::all_hosts_die(field).await,
         Fault::HostDies => processes::host_dies(field, node, None).await,
         Fault::PowerCut => {
             let (number, _) = partition::cut(field, node, Partition::Everything).await?;
@@ -189,9 +189,9 @@ pub async fn strike(field: &Field, strike: &Strike) -> anyhow::Result<Struck> {
         Fault::Partition(partition) => partition::part(field, node, partition).await,
         Fault::PacketsLost(percent) => partition::lose(field, node, percent).await,
         Fault::Store(loss) => store::lose(field, loss).await,
-        Fault::DiskFull => disk::trouble(field, node, disk::Trouble::Full).await,
-        Fault::DiskReadOnly => disk::trouble(field, node, disk::Trouble::ReadOnly).await,
-        Fault::DiskStalls => disk::trouble(field, node, disk::Trouble::Stalled).await,
+        Fault::DiskFull => disk::trouble(field, node, disk::DiskFault::Full).await,
+        Fault::DiskReadOnly => disk::trouble(field, node, disk::DiskFault::ReadOnly).await,
+        Fault::DiskStalls => disk::trouble(field, node, disk::DiskFault::Stalled).await,
         Fault::Starved(percent) => cpu::starve(field, node, percent).await,
         Fault::Squeezed(mebibytes) => memory::squeeze(field, node, mebibytes).await,
         Fault::Operator(act) => operator::act(field, node, act, strike.lasts()).await,
@@ -203,41 +203,43 @@ pub async fn strike(field: &Field, strike: &Strike) -> anyhow::Result<Struck> {
 ///
 /// # Errors
 /// If it has not ended.
-pub async fn cure(field: &Field, cure: Cure) -> anyhow::Result<()> {
+pub async fn cure(field: &FaultedCluster, cure: FaultRepair) -> anyhow::Result<()> {
     match cure {
-        Cure::None => Ok(()),
-        Cure::Continue(pids) => processes::go_on(&pids),
-        Cure::Release(held) => held.release(),
-        Cure::Start(nodes) => field.start(&nodes),
-        Cure::Mend(number) => partition::mend(field, number).await,
-        Cure::MendAndStart(number, nodes) => {
+        FaultRepair::None => Ok(()),
+        FaultRepair::Continue(pids) => processes::go_on(&pids),
+        FaultRepair::Release(held) => held.release(),
+        FaultRepair::Start(nodes) => field.start(&nodes),
+        FaultRepair::Mend(number) => partition::mend(field, number).await,
+        FaultRepair::MendAndStart(number, nodes) => {
             partition::mend(field, number).await?;
             field.start(&nodes)
         }
-        Cure::Store(recovery) => store::recover(field, recovery).await,
-        Cure::Disk(node, trouble) => disk::recover(field, node, trouble).await,
-        Cure::Feed(hungry) => hungry.feed(),
-        Cure::Relax(node, group) => {
+        FaultRepair::Store(recovery) => store::recover(field, recovery).await,
+        FaultRepair::Disk(node, trouble) => disk::recover(field, node, trouble).await,
+        FaultRepair::Feed(hungry) => hungry.feed(),
+        FaultRepair::Relax(node, group) => {
             group.release()?;
             field.start(&[node])
         }
-        Cure::Clock(node) => clock::right(field, node).await,
-        Cure::Operator(after) => operator::afterwards(field, after).await,
+        FaultRepair::Clock(node) => clock::right(field, node).await,
+        FaultRepair::Operator(after) => operator::afterwards(field, after).await,
     }
 }
 
 impl Fault {
     /// What the machine must have for this fault, if not every machine has it.
     #[must_use]
-    pub fn needs(self) -> Option<Need> {
+    pub fn needs(self) -> Option<FaultRequirement> {
         match self {
-            Self::PacketsLost(_) => Some(Need::Namespaces),
-            Self::DiskFull | Self::DiskReadOnly | Self::DiskStalls => Some(Need::Volumes),
-            Self::ClockSteps(_) => Some(Need::Faketime),
-            Self::Squeezed(_) => Some(Need::Memory),
-            Self::Operator(Act::RollingUpgrade) => Some(Need::Older),
-            Self::Store(loss) if loss.is_of_etcd() => Some(Need::Etcd),
-            Self::Freeze(Part::StoreMember) | Self::Kill(Part::StoreMember) => Some(Need::Etcd),
+            Self::PacketsLost(_) => Some(FaultRequirement::Namespaces),
+            Self::DiskFull | Self::DiskReadOnly | Self::DiskStalls => Some(FaultRequirement::Volumes),
+            Self::ClockSteps(_) => Some(FaultRequirement::Faketime),
+            Self::Squeezed(_) => Some(FaultRequirement::Memory),
+            Self::Operator(OperatorAction::RollingUpgrade) => Some(FaultRequirement::Older),
+            Self::Store(loss) if loss.is_of_etcd() => Some(FaultRequirement::Etcd),
+            Self::Freeze(NodeProcess::StoreMember) | Self::Kill(NodeProcess::StoreMember) => {
+                Some(FaultRequirement::Etcd)
+            }
             _ => None,
         }
     }
@@ -245,7 +247,7 @@ impl Fault {
 
 /// What a fault may need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum FaultRequirement {
     /// Network namespaces as hosts.
     Namespaces,
     /// A separate volume for each node. Needs root and loop devices.
@@ -260,7 +262,7 @@ pub enum Need {
     Older,
 }
 
-impl std::fmt::Display for Need {
+impl std::fmt::Display for FaultRequirement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Namespaces => "network namespaces (root, and a kernel with nftables)",
@@ -273,7 +275,7 @@ impl std::fmt::Display for Need {
     }
 }
 
-impl std::fmt::Display for Strike {
+impl std::fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let fault = serde_json::to_value(self.fault).unwrap_or_default();
         let name = match &fault {

@@ -11,12 +11,12 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::process;
-use crate::cluster::spec::Program;
+use crate::cluster::spec::HaProgram;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long an action may take to have an effect.
 const SEEN: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ pub const MOVED_ASIDE: &str = "looked-at-";
 /// An action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Act {
+pub enum OperatorAction {
     /// `select pg_promote()` on a replica.
     Promote,
     /// The same. Afterwards the operator reinitializes the node, as its message asks.
@@ -58,9 +58,9 @@ pub enum Act {
 
 /// What an operator does after the fault.
 #[derive(Debug)]
-pub enum Afterwards {
+pub enum OperatorCleanup {
     /// Stops the second daemon.
-    End(Box<Node>),
+    End(Box<ClusterNode>),
     /// Restores the configuration file of this node.
     Correct(u8, String),
     /// Reinitializes this node.
@@ -71,43 +71,50 @@ pub enum Afterwards {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn act(field: &Field, index: u8, act: Act, lasts: Duration) -> anyhow::Result<Struck> {
+pub async fn act(
+    field: &FaultedCluster,
+    index: u8,
+    act: OperatorAction,
+    lasts: Duration,
+) -> anyhow::Result<InjectedFault> {
     let node = field.node(index)?;
     match act {
-        Act::Promote => promote(index, node, Cure::None).await,
-        Act::PromoteAndRemake => promote(index, node, Cure::Operator(Afterwards::Remake(index))).await,
-        Act::StopPostgres => stop_postgres(field, index, node).await,
-        Act::RemoveData => remove_data(index, node).await,
-        Act::SecondNode => second_node(field, index, node).await,
-        Act::RestartStorm => restart_storm(field, index, node, lasts).await,
-        Act::Switchover => switchover(field, index, node).await,
-        Act::CancelWaits => cancel_waits(index, node).await,
-        Act::BadConfiguration => bad_configuration(index, node).await,
-        Act::RollingRestart => {
-            restart_in_turn(field, Duration::ZERO, |_| ()).await?;
-            Ok(Struck::all("every daemon was restarted, one after the other", Cure::None))
+        OperatorAction::Promote => promote(index, node, FaultRepair::None).await,
+        OperatorAction::PromoteAndRemake => {
+            promote(index, node, FaultRepair::Operator(OperatorCleanup::Remake(index))).await
         }
-        Act::RollingUpgrade => {
-            let new = field.cluster.exe(Program::Matriarch).await?;
+        OperatorAction::StopPostgres => stop_postgres(field, index, node).await,
+        OperatorAction::RemoveData => remove_data(index, node).await,
+        OperatorAction::SecondNode => second_node(field, index, node).await,
+        OperatorAction::RestartStorm => restart_storm(field, index, node, lasts).await,
+        OperatorAction::Switchover => switchover(field, index, node).await,
+        OperatorAction::CancelWaits => cancel_waits(index, node).await,
+        OperatorAction::BadConfiguration => bad_configuration(index, node).await,
+        OperatorAction::RollingRestart => {
+            restart_in_turn(field, Duration::ZERO, |_| ()).await?;
+            Ok(InjectedFault::all("every daemon was restarted, one after the other", FaultRepair::None))
+        }
+        OperatorAction::RollingUpgrade => {
+            let new = field.cluster.exe(HaProgram::Matriarch).await?;
             let before = programs(field);
             restart_in_turn(field, lasts / 3, |node| node.upgrade(new.clone())).await?;
             let same = programs(field).into_iter().zip(before).any(|(now, before)| now == before);
             anyhow::ensure!(!same, "a daemon is of the same build as before");
-            Ok(Struck::all("every daemon was upgraded, one after the other", Cure::None))
+            Ok(InjectedFault::all("every daemon was upgraded, one after the other", FaultRepair::None))
         }
-        Act::Reinitialize => {
+        OperatorAction::Reinitialize => {
             let answer = node.send("POST", "/reinitialize", &json!({"force": true})).await?;
             anyhow::ensure!(answer.status < 300, "{} refuses: {}", node.name, answer.body);
-            Ok(Struck::hit(
+            Ok(InjectedFault::hit(
                 index,
                 format!("{} is being made anew: {}", node.name, answer.body.trim()),
-                Cure::None,
+                FaultRepair::None,
             ))
         }
     }
 }
 
-async fn promote(index: u8, node: &Node, cure: Cure) -> anyhow::Result<Struck> {
+async fn promote(index: u8, node: &ClusterNode, cure: FaultRepair) -> anyhow::Result<InjectedFault> {
     anyhow::ensure!(node.cell("select pg_is_in_recovery()").await? == "t", "{} is no replica", node.name);
     let log = node.data().join("postmaster.pid");
     let before = std::fs::read_to_string(&log).unwrap_or_default();
@@ -121,10 +128,10 @@ async fn promote(index: u8, node: &Node, cure: Cure) -> anyhow::Result<Struck> {
     effect
         .await
         .with_context(|| format!("pg_promote() on {} answered {answer}, and nothing happened", node.name))?;
-    Ok(Struck::hit(index, format!("an operator ran pg_promote() on {}", node.name), cure))
+    Ok(InjectedFault::hit(index, format!("an operator ran pg_promote() on {}", node.name), cure))
 }
 
-async fn cancel_waits(index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn cancel_waits(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let sql = "select count(pg_cancel_backend(pid)) from pg_stat_activity where wait_event = 'SyncRep'";
     let cancelled = until(SEEN, "a commit that waits for a standby", async || {
         let count = node.cell(sql).await?;
@@ -132,10 +139,14 @@ async fn cancel_waits(index: u8, node: &Node) -> anyhow::Result<Struck> {
     });
     let count = cancelled.await?;
     let words = format!("an operator cancelled {count} commits of {} that waited for a standby", node.name);
-    Ok(Struck::hit(index, words, Cure::None))
+    Ok(InjectedFault::hit(index, words, FaultRepair::None))
 }
 
-async fn stop_postgres(field: &Field, index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn stop_postgres(
+    field: &FaultedCluster,
+    index: u8,
+    node: &ClusterNode,
+) -> anyhow::Result<InjectedFault> {
     let before = node.postmaster().with_context(|| format!("{} has no postmaster", node.name))?;
     let mut command = Command::new(field.cluster.tools.postgres.join("pg_ctl"));
     command.args(["stop", "-m", "fast", "-W", "-D"]).arg(node.data()).current_dir(&node.dir);
@@ -143,20 +154,20 @@ async fn stop_postgres(field: &Field, index: u8, node: &Node) -> anyhow::Result<
     process::run(command, SEEN).await?;
     let gone = until(SEEN, "the postmaster to end", async || Ok(process::is_over(before).then_some(())));
     gone.await?;
-    Ok(Struck::hit(index, format!("an operator ran pg_ctl stop on {}", node.name), Cure::None))
+    Ok(InjectedFault::hit(index, format!("an operator ran pg_ctl stop on {}", node.name), FaultRepair::None))
 }
 
-async fn remove_data(index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn remove_data(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let listing: Vec<PathBuf> = std::fs::read_dir(node.data())?.flatten().map(|entry| entry.path()).collect();
     let control = node.data().join("global/pg_control");
     let was_primary = node.cell("select pg_is_in_recovery()").await? == "f";
     empty(&listing);
     anyhow::ensure!(!control.exists(), "{} still has its control file", node.name);
-    Ok(Struck::hit(
+    Ok(InjectedFault::hit(
         index,
         format!("an operator removed the data of {} ({} entries)", node.name, listing.len()),
         // On a primary an operator must first check the data.
-        if was_primary { Cure::Operator(Afterwards::Remake(index)) } else { Cure::None },
+        if was_primary { FaultRepair::Operator(OperatorCleanup::Remake(index)) } else { FaultRepair::None },
     ))
 }
 
@@ -170,7 +181,7 @@ fn empty(listing: &[PathBuf]) {
 
 /// Starts a daemon with a copy of the node's configuration that has other ports and another
 /// directory.
-async fn second_node(field: &Field, index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn second_node(field: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let text = std::fs::read_to_string(node.file())?;
     let mut tree: Value = serde_saphyr::from_str(&text).context("read the node's file")?;
     let dir = node.dir.join("twin");
@@ -186,15 +197,15 @@ async fn second_node(field: &Field, index: u8, node: &Node) -> anyhow::Result<St
             },
         }),
     );
-    let exe = field.cluster.exe(Program::Matriarch).await?;
-    let twin = Node::prepare(&tree, Program::Matriarch, exe, dir, &RunAs::choose()?)?;
+    let exe = field.cluster.exe(HaProgram::Matriarch).await?;
+    let twin = ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose()?)?;
     carry_namespace(&node.dir, &twin.dir)?;
     twin.start()?;
     let tried =
         until(SEEN, "the second daemon to do something", async || Ok((!twin.log().is_empty()).then_some(())));
     tried.await?;
     let words = format!("a second daemon calls itself {}", node.name);
-    Ok(Struck::hit(index, words, Cure::Operator(Afterwards::End(Box::new(twin)))))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Operator(OperatorCleanup::End(Box::new(twin)))))
 }
 
 fn carry_namespace(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -205,7 +216,12 @@ fn carry_namespace(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn restart_storm(field: &Field, index: u8, node: &Node, lasts: Duration) -> anyhow::Result<Struck> {
+async fn restart_storm(
+    field: &FaultedCluster,
+    index: u8,
+    node: &ClusterNode,
+    lasts: Duration,
+) -> anyhow::Result<InjectedFault> {
     let end = dcs::Moment::now() + lasts;
     let mut restarts = 0;
     while dcs::Moment::now() < end {
@@ -220,13 +236,17 @@ async fn restart_storm(field: &Field, index: u8, node: &Node, lasts: Duration) -
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
     anyhow::ensure!(restarts > 1, "{} was hardly restarted", node.name);
-    Ok(Struck::hit(index, format!("{} was restarted {restarts} times in {lasts:?}", node.name), Cure::None))
+    Ok(InjectedFault::hit(
+        index,
+        format!("{} was restarted {restarts} times in {lasts:?}", node.name),
+        FaultRepair::None,
+    ))
 }
 
-async fn switchover(field: &Field, index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn switchover(field: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let answer = node.send("POST", "/switchover", &json!({"leader": node.name})).await?;
     if answer.status != 200 {
-        return Ok(Struck::Missed(format!(
+        return Ok(InjectedFault::Missed(format!(
             "the switchover was refused: {} {}",
             answer.status,
             answer.body.trim()
@@ -236,14 +256,14 @@ async fn switchover(field: &Field, index: u8, node: &Node) -> anyhow::Result<Str
         Ok(field.cluster.leader().await.is_some_and(|now| now.name != node.name).then_some(()))
     });
     moved.await?;
-    Ok(Struck::hit(
+    Ok(InjectedFault::hit(
         index,
         format!("{} was asked to hand over: {}", node.name, answer.body.trim()),
-        Cure::None,
+        FaultRepair::None,
     ))
 }
 
-async fn bad_configuration(index: u8, node: &Node) -> anyhow::Result<Struck> {
+async fn bad_configuration(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let before = std::fs::read_to_string(node.file())?;
     let log = node.log().len();
     std::fs::write(node.file(), format!("{before}\nttl: -1\npostgresql: [wrong\n"))?;
@@ -252,17 +272,21 @@ async fn bad_configuration(index: u8, node: &Node) -> anyhow::Result<Struck> {
         until(SEEN, "a complaint about the file", async || Ok((node.log().len() > log).then_some(())));
     complained.await?;
     let words = format!("the file of {} was edited into nonsense", node.name);
-    Ok(Struck::hit(index, words, Cure::Operator(Afterwards::Correct(index, before))))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Operator(OperatorCleanup::Correct(index, before))))
 }
 
 /// The program file of each running daemon.
-fn programs(field: &Field) -> Vec<Option<PathBuf>> {
+fn programs(field: &FaultedCluster) -> Vec<Option<PathBuf>> {
     let started = |pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok();
     field.cluster.nodes.iter().map(|node| node.pid().and_then(started)).collect()
 }
 
 /// Restarts each daemon, waits until it answers, then pauses for `between`.
-async fn restart_in_turn(field: &Field, between: Duration, change: impl Fn(&Node)) -> anyhow::Result<()> {
+async fn restart_in_turn(
+    field: &FaultedCluster,
+    between: Duration,
+    change: impl Fn(&ClusterNode),
+) -> anyhow::Result<()> {
     for index in field.all() {
         let node = field.node(index)?;
         let before = node.pid();
@@ -281,7 +305,7 @@ async fn restart_in_turn(field: &Field, between: Duration, change: impl Fn(&Node
 /// Reinitializes the node unless it is a healthy replica again. If the node refuses because
 /// acknowledged data may be lost, the operator moves the data directory aside. Then the node clones
 /// itself.
-async fn remake(field: &Field, node: &Node) -> anyhow::Result<Option<()>> {
+async fn remake(field: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
     if node.code("/replica").await == 200 {
         return Ok(Some(()));
     }
@@ -296,7 +320,7 @@ async fn remake(field: &Field, node: &Node) -> anyhow::Result<Option<()>> {
 }
 
 #[allow(clippy::disallowed_methods, reason = "what an operator's mv does, in a throw-away cluster")]
-fn move_aside(node: &Node) -> anyhow::Result<()> {
+fn move_aside(node: &ClusterNode) -> anyhow::Result<()> {
     let free = (1..).map(|count| node.data().with_file_name(format!("{MOVED_ASIDE}{count}")));
     let aside = free.into_iter().find(|aside| !aside.exists()).context("a name for what is moved aside")?;
     Ok(std::fs::rename(node.data(), aside)?)
@@ -306,19 +330,19 @@ fn move_aside(node: &Node) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If it fails.
-pub async fn afterwards(field: &Field, after: Afterwards) -> anyhow::Result<()> {
+pub async fn afterwards(field: &FaultedCluster, after: OperatorCleanup) -> anyhow::Result<()> {
     match after {
-        Afterwards::End(twin) => {
+        OperatorCleanup::End(twin) => {
             twin.kill();
             anyhow::ensure!(process::within(&twin.dir).is_empty(), "the second daemon lives on");
             Ok(())
         }
-        Afterwards::Remake(index) => {
+        OperatorCleanup::Remake(index) => {
             let node = field.node(index)?;
             until(ASKS, "a new copy that was asked for", async || remake(field, node).await).await?;
             field.start(&[index])
         }
-        Afterwards::Correct(index, text) => {
+        OperatorCleanup::Correct(index, text) => {
             let node = field.node(index)?;
             std::fs::write(node.file(), text)?;
             node.signal(Signal::HUP);

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::hosts::connect_probe::Knock;
-use crate::cluster::hosts::{Cut, Host, Kind, Port};
+use crate::cluster::hosts::connect_probe::ConnectProbe;
+use crate::cluster::hosts::{Cut, Host, HostKind, Port};
 use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST};
 use crate::cluster::wait::until;
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long a repaired connection may take to work again. TCP retries at growing intervals.
 const MENDED: Duration = Duration::from_secs(10);
@@ -103,7 +103,11 @@ fn ring(nodes: &[u8]) -> BTreeSet<Cut> {
 /// # Errors
 /// If there was no connection to cut, or if a cut connection still works. The cuts are then
 /// removed.
-pub async fn cut(field: &Field, node: u8, partition: Partition) -> anyhow::Result<(u32, BTreeSet<Cut>)> {
+pub async fn cut(
+    field: &FaultedCluster,
+    node: u8,
+    partition: Partition,
+) -> anyhow::Result<(u32, BTreeSet<Cut>)> {
     let cuts = cuts(partition, node, &field.all(), field.cluster.spec.etcd);
     let probes: Vec<Cut> =
         cuts.iter().copied().filter(|cut| cut.from != Host::Proxy && cut.to != Host::Proxy).collect();
@@ -126,31 +130,34 @@ pub async fn cut(field: &Field, node: u8, partition: Partition) -> anyhow::Resul
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn part(field: &Field, node: u8, partition: Partition) -> anyhow::Result<Struck> {
+pub async fn part(field: &FaultedCluster, node: u8, partition: Partition) -> anyhow::Result<InjectedFault> {
     let (number, cuts) = cut(field, node, partition).await?;
     let name = &field.node(node)?.name;
     let words = format!("{partition:?} around {name}: {} lines carry nothing any more", cuts.len());
-    Ok(Struck::hit(node, words, Cure::Mend(number)))
+    Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
 }
 
 /// Drops a percentage of the packets between a node, the other nodes and the store.
 ///
 /// # Errors
 /// If the hosts are not network namespaces.
-pub async fn lose(field: &Field, node: u8, percent: u8) -> anyhow::Result<Struck> {
-    anyhow::ensure!(field.cluster.spec.hosts == Kind::Namespaces, "packets are lost between namespaces only");
+pub async fn lose(field: &FaultedCluster, node: u8, percent: u8) -> anyhow::Result<InjectedFault> {
+    anyhow::ensure!(
+        field.cluster.spec.hosts == HostKind::Namespaces,
+        "packets are lost between namespaces only"
+    );
     let cuts = cuts(Partition::Isolate, node, &field.all(), field.cluster.spec.etcd);
     let cuts: BTreeSet<Cut> = cuts.into_iter().map(|cut| Cut { percent, ..cut }).collect();
     let number = field.cut(cuts.clone()).await?;
     let words = format!("{percent} % of the packets to and from {} are lost", field.node(node)?.name);
-    Ok(Struck::hit(node, words, Cure::Mend(number)))
+    Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
 }
 
 /// Removes cuts and waits until a repaired connection to the store works.
 ///
 /// # Errors
 /// If it does not work in time.
-pub async fn mend(field: &Field, number: u32) -> anyhow::Result<()> {
+pub async fn mend(field: &FaultedCluster, number: u32) -> anyhow::Result<()> {
     let gone: Vec<Cut> = field.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
     // Test one connection from a node to the store. If there is none, do not wait.
     let probe = gone
@@ -166,7 +173,7 @@ pub async fn mend(field: &Field, number: u32) -> anyhow::Result<()> {
 }
 
 /// Tests if each connection works. The test starts on the host that is cut off.
-async fn answers(field: &Field, cuts: &[Cut]) -> anyhow::Result<Vec<bool>> {
+async fn answers(field: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<bool>> {
     let asked = cuts.iter().map(|cut| async move {
         // A one-way cut blocks new connections in both directions. Clients do not listen on a port,
         // so test the other side.
@@ -176,14 +183,14 @@ async fn answers(field: &Field, cuts: &[Cut]) -> anyhow::Result<Vec<bool>> {
         };
         let Some(at) = door(field, to, cut.port) else { return Ok(false) };
         let cluster = &field.cluster;
-        let knock = Knock { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
+        let knock = ConnectProbe { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
         cluster.hosts.reaches(&knock).await
     });
     futures::future::try_join_all(asked).await
 }
 
 /// The address to test on a host.
-fn door(field: &Field, host: Host, port: Option<Port>) -> Option<SocketAddr> {
+fn door(field: &FaultedCluster, host: Host, port: Option<Port>) -> Option<SocketAddr> {
     let net = field.cluster.net();
     let at = |port: u16| Some(SocketAddr::from((net.front(host.number()), port)));
     match (host, port) {

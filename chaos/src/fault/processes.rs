@@ -12,11 +12,11 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::process;
-use crate::cluster::store::Keeper;
+use crate::cluster::store::ClusterStore;
 use crate::cluster::wait::until;
-use crate::fault::{Cure, Field, Struck};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long a signal may take to have an effect.
 const SEEN: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const GLANCE: Duration = Duration::from_millis(2);
 /// A process or thread of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Part {
+pub enum NodeProcess {
     /// The matriarch daemon.
     Daemon,
     /// The thread that renews the leader lease.
@@ -53,10 +53,10 @@ pub enum Part {
     StoreMember,
 }
 
-impl Part {
+impl NodeProcess {
     /// The pids of the processes that run now.
     #[must_use]
-    pub fn find(self, node: &Node) -> Vec<i32> {
+    pub fn find(self, node: &ClusterNode) -> Vec<i32> {
         match self {
             Self::Daemon => node.pid().into_iter().collect(),
             Self::Lease => node.thread("lease").into_iter().collect(),
@@ -81,7 +81,7 @@ impl Part {
 }
 
 /// Postgres processes whose title matches.
-fn titled(node: &Node, wanted: impl Fn(&str) -> bool) -> Vec<i32> {
+fn titled(node: &ClusterNode, wanted: impl Fn(&str) -> bool) -> Vec<i32> {
     let title = |pid: &i32| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -92,7 +92,7 @@ fn titled(node: &Node, wanted: impl Fn(&str) -> bool) -> Vec<i32> {
 
 /// A child process of the daemon with this program name. The kernel lists the children, which is
 /// fast.
-fn child(node: &Node, name: &str) -> Option<i32> {
+fn child(node: &ClusterNode, name: &str) -> Option<i32> {
     let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid()?)).ok()?.flatten();
     let children = threads.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
     let pids: Vec<i32> = children
@@ -108,43 +108,48 @@ fn child(node: &Node, name: &str) -> Option<i32> {
 ///
 /// # Errors
 /// If the process does not end.
-pub async fn kill(field: &Field, index: u8, part: Part, lasts: Duration) -> anyhow::Result<Struck> {
-    if part == Part::StoreMember {
+pub async fn kill(
+    field: &FaultedCluster,
+    index: u8,
+    part: NodeProcess,
+    lasts: Duration,
+) -> anyhow::Result<InjectedFault> {
+    if part == NodeProcess::StoreMember {
         return super::store::kill_leader(field).await;
     }
     let node = field.node(index)?;
-    if part == Part::Basebackup {
+    if part == NodeProcess::Basebackup {
         let answer = node.send("POST", "/reinitialize", &json!({"force": true})).await?;
         anyhow::ensure!(answer.status < 300, "{} refuses to be made anew: {}", node.name, answer.body);
     }
     let limit = if part.is_short_lived() { APPEARS.max(lasts) } else { Duration::from_millis(500) };
     let Some(pids) = appears(node, part, limit).await else {
-        return Ok(Struck::Missed(format!("{} has no {part:?} within {limit:?}", node.name)));
+        return Ok(InjectedFault::Missed(format!("{} has no {part:?} within {limit:?}", node.name)));
     };
     // One of several backends is enough: Postgres then ends the others itself.
     let victims: Vec<i32> = match part {
-        Part::DaemonAndFencer => pids,
+        NodeProcess::DaemonAndFencer => pids,
         _ => pids.into_iter().take(1).collect(),
     };
     match part {
-        Part::Daemon => node.kill_coordinator(),
+        NodeProcess::Daemon => node.kill_coordinator(),
         _ => victims.iter().for_each(|pid| process::signal(*pid, Signal::KILL)),
     }
     let gone = until(SEEN, "the end of what was killed", async || {
-        // The daemon is our child process. [`Node::pid`] collects its exit status.
+        // The daemon is our child process. [`ClusterNode::pid`] collects its exit status.
         let _collected = node.pid();
         Ok(victims.iter().all(|pid| process::is_over(*pid)).then_some(()))
     });
     gone.await.with_context(|| format!("SIGKILL of {part:?} on {} did not take", node.name))?;
     let words = format!("{} of {} killed ({victims:?} is gone)", in_words(part), node.name);
     let cure = match part {
-        Part::Daemon | Part::DaemonAndFencer => Cure::Start(vec![index]),
-        _ => Cure::None,
+        NodeProcess::Daemon | NodeProcess::DaemonAndFencer => FaultRepair::Start(vec![index]),
+        _ => FaultRepair::None,
     };
-    Ok(Struck::hit(index, words, cure))
+    Ok(InjectedFault::hit(index, words, cure))
 }
 
-async fn appears(node: &Node, part: Part, limit: Duration) -> Option<Vec<i32>> {
+async fn appears(node: &ClusterNode, part: NodeProcess, limit: Duration) -> Option<Vec<i32>> {
     let deadline = dcs::Moment::now() + limit;
     loop {
         let found = part.find(node);
@@ -162,22 +167,22 @@ async fn appears(node: &Node, part: Part, limit: Duration) -> Option<Vec<i32>> {
 ///
 /// # Errors
 /// If it keeps running.
-pub async fn freeze(field: &Field, index: u8, part: Part) -> anyhow::Result<Struck> {
-    if part == Part::StoreMember {
+pub async fn freeze(field: &FaultedCluster, index: u8, part: NodeProcess) -> anyhow::Result<InjectedFault> {
+    if part == NodeProcess::StoreMember {
         return super::store::freeze_leader(field).await;
     }
     let node = field.node(index)?;
     let limit = if part.is_short_lived() { APPEARS } else { Duration::from_millis(500) };
     let Some(pids) = appears(node, part, limit).await else {
-        return Ok(Struck::Missed(format!("{} has no {part:?}", node.name)));
+        return Ok(InjectedFault::Missed(format!("{} has no {part:?}", node.name)));
     };
-    if part == Part::Lease {
+    if part == NodeProcess::Lease {
         let tid = pids.first().copied().unwrap_or_default();
-        let held = Held::take(tid)?;
-        return Ok(Struck::hit(
+        let held = StoppedThread::take(tid)?;
+        return Ok(InjectedFault::hit(
             index,
             format!("the lease thread of {} stands still", node.name),
-            Cure::Release(held),
+            FaultRepair::Release(held),
         ));
     }
     pids.iter().for_each(|pid| process::signal(*pid, Signal::STOP));
@@ -189,7 +194,7 @@ pub async fn freeze(field: &Field, index: u8, part: Part) -> anyhow::Result<Stru
         return Err(error.context(format!("SIGSTOP of {part:?} on {} did not take", node.name)));
     }
     let words = format!("{} of {} frozen ({pids:?} stands still)", in_words(part), node.name);
-    Ok(Struck::hit(index, words, Cure::Continue(pids)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::Continue(pids)))
 }
 
 /// Sends SIGCONT to the processes that still exist.
@@ -218,24 +223,28 @@ pub fn stands_still(pid: i32) -> bool {
 ///
 /// # Errors
 /// If a process does not end.
-pub async fn host_dies(field: &Field, index: u8, behind: Option<u32>) -> anyhow::Result<Struck> {
+pub async fn host_dies(
+    field: &FaultedCluster,
+    index: u8,
+    behind: Option<u32>,
+) -> anyhow::Result<InjectedFault> {
     let node = field.node(index)?;
     let count = process::within(&node.dir).len();
     node.kill();
     let left = process::within(&node.dir);
     anyhow::ensure!(left.is_empty(), "{} should be dead, but {left:?} lives", node.name);
     let (how, cure) = match behind {
-        None => ("host", Cure::Start(vec![index])),
-        Some(number) => ("host, its line cut before,", Cure::MendAndStart(number, vec![index])),
+        None => ("host", FaultRepair::Start(vec![index])),
+        Some(number) => ("host, its line cut before,", FaultRepair::MendAndStart(number, vec![index])),
     };
-    Ok(Struck::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), cure))
+    Ok(InjectedFault::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), cure))
 }
 
 /// Kills every process of every host, as in a power failure of the whole data centre.
 ///
 /// # Errors
 /// If a process does not end.
-pub async fn all_hosts_die(field: &Field) -> anyhow::Result<Struck> {
+pub async fn all_hosts_die(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
     let all = field.all();
     for index in &all {
         field.node(*index)?.kill();
@@ -244,41 +253,41 @@ pub async fn all_hosts_die(field: &Field) -> anyhow::Result<Struck> {
         let left = process::within(&field.node(*index)?.dir);
         anyhow::ensure!(left.is_empty(), "everything should be dead, but {left:?} lives");
     }
-    if let (Keeper::Etcd(etcd), true) = (&field.cluster.store, field.cluster.spec.etcd > 0) {
+    if let (ClusterStore::Etcd(etcd), true) = (&field.cluster.store, field.cluster.spec.etcd > 0) {
         etcd.signal(Signal::KILL);
-        return Ok(Struck::all(
+        return Ok(InjectedFault::all(
             "every host is dead, the store's too",
-            Cure::Store(super::store::Recovery::Everything),
+            FaultRepair::Store(super::store::StoreRepair::Everything),
         ));
     }
-    Ok(Struck::all("every host is dead", Cure::Start(all)))
+    Ok(InjectedFault::all("every host is dead", FaultRepair::Start(all)))
 }
 
-fn in_words(part: Part) -> &'static str {
+fn in_words(part: NodeProcess) -> &'static str {
     match part {
-        Part::Daemon => "the daemon",
-        Part::Lease => "the lease thread",
-        Part::Fencer => "the fencer",
-        Part::DaemonAndFencer => "the daemon with its fencer",
-        Part::Postmaster => "the postmaster",
-        Part::Backend => "a client's server process",
-        Part::Walsender => "a walsender",
-        Part::Walreceiver => "the walreceiver",
-        Part::Basebackup => "pg_basebackup",
-        Part::Rewind => "pg_rewind",
-        Part::StoreMember => "a member of the store",
+        NodeProcess::Daemon => "the daemon",
+        NodeProcess::Lease => "the lease thread",
+        NodeProcess::Fencer => "the fencer",
+        NodeProcess::DaemonAndFencer => "the daemon with its fencer",
+        NodeProcess::Postmaster => "the postmaster",
+        NodeProcess::Backend => "a client's server process",
+        NodeProcess::Walsender => "a walsender",
+        NodeProcess::Walreceiver => "the walreceiver",
+        NodeProcess::Basebackup => "pg_basebackup",
+        NodeProcess::Rewind => "pg_rewind",
+        NodeProcess::StoreMember => "a member of the store",
     }
 }
 
 /// A thread that is stopped with ptrace. Only the thread that attached to it can release it, so
 /// that one waits.
 #[derive(Debug)]
-pub struct Held {
+pub struct StoppedThread {
     let_go: Sender<()>,
     holder: JoinHandle<nix::Result<()>>,
 }
 
-impl Held {
+impl StoppedThread {
     fn take(tid: i32) -> anyhow::Result<Self> {
         let tid = nix::unistd::Pid::from_raw(tid);
         let (let_go, wait): (Sender<()>, Receiver<()>) = channel();
@@ -286,7 +295,7 @@ impl Held {
         let holder = std::thread::spawn(move || {
             let attached = ptrace::attach(tid).and_then(|()| waitpid(tid, Some(WaitPidFlag::__WALL)));
             let is_held = attached.is_ok();
-            let _somebody_waits = said.send(attached.map(|_| ()));
+            let _sent = said.send(attached.map(|_| ()));
             // If the process is killed, this thread must collect its exit status. Otherwise the
             // parent waits forever.
             while is_held && wait.recv_timeout(10 * GLANCE) == Err(RecvTimeoutError::Timeout) {

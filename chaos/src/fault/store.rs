@@ -8,11 +8,11 @@ use anyhow::Context;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::etcd::Etcd;
+use crate::cluster::etcd::EtcdCluster;
 use crate::cluster::process;
-use crate::cluster::store::Keeper;
+use crate::cluster::store::ClusterStore;
 use crate::cluster::wait::until;
-use crate::fault::{Cure, Field, Partition, Struck, partition, processes};
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault, Partition, partition, processes};
 
 /// How long an effect may take.
 const SEEN: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const WHOLE: Duration = Duration::from_secs(30);
 /// What fails or is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Loss {
+pub enum StoreFault {
     /// The leader of etcd is killed. It starts again when the fault ends.
     Leader,
     /// The leader of etcd is frozen.
@@ -45,7 +45,7 @@ pub enum Loss {
     Space,
 }
 
-impl Loss {
+impl StoreFault {
     /// True if the harness can do this only with etcd.
     #[must_use]
     pub fn is_of_etcd(self) -> bool {
@@ -55,7 +55,7 @@ impl Loss {
 
 /// How to repair the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recovery {
+pub enum StoreRepair {
     /// Start members that do not run.
     Members,
     /// Continue frozen members.
@@ -70,56 +70,56 @@ pub enum Recovery {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn lose(field: &Field, loss: Loss) -> anyhow::Result<Struck> {
+pub async fn lose(field: &FaultedCluster, loss: StoreFault) -> anyhow::Result<InjectedFault> {
     match loss {
-        Loss::Leader => kill_leader(field).await,
-        Loss::LeaderFrozen => freeze_leader(field).await,
-        Loss::Quorum => quorum(etcd(field)?),
-        Loss::Silence => silence(field).await,
-        Loss::Everything => everything(etcd(field)?).await,
-        Loss::LeaderKey | Loss::SyncKey => {
-            let name = field.cluster.key(if loss == Loss::LeaderKey { "leader" } else { "sync" });
+        StoreFault::Leader => kill_leader(field).await,
+        StoreFault::LeaderFrozen => freeze_leader(field).await,
+        StoreFault::Quorum => quorum(etcd(field)?),
+        StoreFault::Silence => silence(field).await,
+        StoreFault::Everything => everything(etcd(field)?).await,
+        StoreFault::LeaderKey | StoreFault::SyncKey => {
+            let name = field.cluster.key(if loss == StoreFault::LeaderKey { "leader" } else { "sync" });
             let Some(key) = field.cluster.store.get(&name).await? else {
-                return Ok(Struck::Missed(format!("there is no key {name}")));
+                return Ok(InjectedFault::Missed(format!("there is no key {name}")));
             };
             field.cluster.store.delete(&name).await?;
             changed(field, &name, key.modified).await?;
-            Ok(Struck::all(format!("the key {name} ({}) was deleted", key.value), Cure::None))
+            Ok(InjectedFault::all(format!("the key {name} ({}) was deleted", key.value), FaultRepair::None))
         }
-        Loss::LeaderKeyOverwritten => {
+        StoreFault::LeaderKeyOverwritten => {
             let name = field.cluster.key("leader");
             let before = field.cluster.store.get(&name).await?.context("there is no leader key")?;
             field.cluster.store.put(&name, "somebody-else").await?;
             changed(field, &name, before.modified).await?;
-            Ok(Struck::all(
+            Ok(InjectedFault::all(
                 format!("the key {name} says somebody-else instead of {}", before.value),
-                Cure::None,
+                FaultRepair::None,
             ))
         }
-        Loss::LeaderLease => {
+        StoreFault::LeaderLease => {
             let name = field.cluster.key("leader");
             let before = field.cluster.store.get(&name).await?.context("there is no leader key")?;
             anyhow::ensure!(before.lease != 0, "the leader key hangs on no lease");
             field.cluster.store.revoke(before.lease).await?;
             changed(field, &name, before.modified).await?;
-            Ok(Struck::all(format!("the lease of {} was revoked", before.value), Cure::None))
+            Ok(InjectedFault::all(format!("the lease of {} was revoked", before.value), FaultRepair::None))
         }
-        Loss::Space => {
+        StoreFault::Space => {
             etcd(field)?.alarm_no_space(true).await?;
             if field.cluster.store.put("/chaos/room", "x").await.is_ok() {
                 etcd(field)?.alarm_no_space(false).await?;
                 anyhow::bail!("etcd takes writes although it should have no space");
             }
-            Ok(Struck::all(
+            Ok(InjectedFault::all(
                 "etcd has no space: it refuses writes and new leases",
-                Cure::Store(Recovery::Space),
+                FaultRepair::Store(StoreRepair::Space),
             ))
         }
     }
 }
 
 /// Waits until the key was changed or deleted.
-async fn changed(field: &Field, name: &str, before: u64) -> anyhow::Result<()> {
+async fn changed(field: &FaultedCluster, name: &str, before: u64) -> anyhow::Result<()> {
     let seen = until(SEEN, "the change of a key", async || {
         let now = field.cluster.store.get(name).await?;
         Ok((now.map(|key| key.modified) != Some(before)).then_some(()))
@@ -127,10 +127,10 @@ async fn changed(field: &Field, name: &str, before: u64) -> anyhow::Result<()> {
     seen.await
 }
 
-fn etcd(field: &Field) -> anyhow::Result<&Etcd> {
+fn etcd(field: &FaultedCluster) -> anyhow::Result<&EtcdCluster> {
     match &field.cluster.store {
-        Keeper::Etcd(etcd) => Ok(etcd),
-        Keeper::Embedded(_) => anyhow::bail!("this fault is one of etcd: run it with --store etcd"),
+        ClusterStore::Etcd(etcd) => Ok(etcd),
+        ClusterStore::Embedded(_) => anyhow::bail!("this fault is one of etcd: run it with --store etcd"),
     }
 }
 
@@ -138,20 +138,23 @@ fn etcd(field: &Field) -> anyhow::Result<&Etcd> {
 ///
 /// # Errors
 /// If etcd has no leader, or the process does not end.
-pub async fn kill_leader(field: &Field) -> anyhow::Result<Struck> {
+pub async fn kill_leader(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
     let etcd = etcd(field)?;
     let index = etcd.leading().await?;
     let pid = etcd.pid(index).context("the leading member of etcd does not run")?;
     etcd.signal_member(index, Signal::KILL);
     anyhow::ensure!(process::is_over(pid), "the member of etcd lives on after SIGKILL");
-    Ok(Struck::all(format!("e{}, which led etcd, is dead", index + 1), Cure::Store(Recovery::Members)))
+    Ok(InjectedFault::all(
+        format!("e{}, which led etcd, is dead", index + 1),
+        FaultRepair::Store(StoreRepair::Members),
+    ))
 }
 
 /// Freezes the leader of etcd.
 ///
 /// # Errors
 /// If etcd has no leader, or the process keeps running.
-pub async fn freeze_leader(field: &Field) -> anyhow::Result<Struck> {
+pub async fn freeze_leader(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
     let etcd = etcd(field)?;
     let index = etcd.leading().await?;
     let pid = etcd.pid(index).context("the leading member of etcd does not run")?;
@@ -166,21 +169,24 @@ pub async fn freeze_leader(field: &Field) -> anyhow::Result<Struck> {
         etcd.signal_member(index, Signal::CONT);
         return Err(error);
     }
-    Ok(Struck::all(format!("e{}, which led etcd, is frozen", index + 1), Cure::Continue(vec![pid])))
+    Ok(InjectedFault::all(
+        format!("e{}, which led etcd, is frozen", index + 1),
+        FaultRepair::Continue(vec![pid]),
+    ))
 }
 
-fn quorum(etcd: &Etcd) -> anyhow::Result<Struck> {
+fn quorum(etcd: &EtcdCluster) -> anyhow::Result<InjectedFault> {
     let most = etcd.members() / 2 + 1;
     let pids: Vec<i32> = (0..most).filter_map(|index| etcd.pid(index)).collect();
     (0..most).for_each(|index| etcd.signal_member(index, Signal::KILL));
     anyhow::ensure!(pids.iter().all(|pid| process::is_over(*pid)), "members of etcd live on after SIGKILL");
     let words = format!("{most} of {} members of etcd are dead: no quorum", etcd.members());
-    Ok(Struck::all(words, Cure::Store(Recovery::Members)))
+    Ok(InjectedFault::all(words, FaultRepair::Store(StoreRepair::Members)))
 }
 
-async fn silence(field: &Field) -> anyhow::Result<Struck> {
+async fn silence(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
     match &field.cluster.store {
-        Keeper::Etcd(etcd) => {
+        ClusterStore::Etcd(etcd) => {
             etcd.signal(Signal::STOP);
             let pids: Vec<i32> = (0..etcd.members()).filter_map(|index| etcd.pid(index)).collect();
             let still = until(SEEN, "the frozen store to stand still", async || {
@@ -192,48 +198,48 @@ async fn silence(field: &Field) -> anyhow::Result<Struck> {
                 frozen?;
                 anyhow::bail!("the frozen store still answers");
             }
-            Ok(Struck::all(
+            Ok(InjectedFault::all(
                 "every member of etcd is frozen: the store is silent",
-                Cure::Store(Recovery::Thaw),
+                FaultRepair::Store(StoreRepair::Thaw),
             ))
         }
-        Keeper::Embedded(_) => {
+        ClusterStore::Embedded(_) => {
             let all = field.all();
             let cuts =
                 all.iter().flat_map(|node| partition::cuts(Partition::StoreOnly, *node, &all, 0)).collect();
             let number = field.cut(cuts).await?;
-            Ok(Struck::all("no line between members of the store carries", Cure::Mend(number)))
+            Ok(InjectedFault::all("no line between members of the store carries", FaultRepair::Mend(number)))
         }
     }
 }
 
-async fn everything(etcd: &Etcd) -> anyhow::Result<Struck> {
+async fn everything(etcd: &EtcdCluster) -> anyhow::Result<InjectedFault> {
     let before = etcd.keys("/service/").await?.len();
     etcd.signal(Signal::KILL);
     etcd.forget().await?;
     (0..etcd.members()).try_for_each(|index| etcd.start_member(index))?;
     etcd.wait_ready(WHOLE).await?;
     let words = format!("etcd has forgotten everything ({before} keys), and is a new cluster");
-    Ok(Struck::all(words, Cure::None))
+    Ok(InjectedFault::all(words, FaultRepair::None))
 }
 
 /// Repairs the store and waits until it answers.
 ///
 /// # Errors
 /// If it does not answer.
-pub async fn recover(field: &Field, recovery: Recovery) -> anyhow::Result<()> {
+pub async fn recover(field: &FaultedCluster, recovery: StoreRepair) -> anyhow::Result<()> {
     let etcd = etcd(field)?;
     match recovery {
-        Recovery::Members | Recovery::Everything => {
+        StoreRepair::Members | StoreRepair::Everything => {
             for index in (0..etcd.members()).filter(|index| etcd.pid(*index).is_none()) {
                 etcd.start_member(index)?;
             }
         }
-        Recovery::Thaw => etcd.signal(Signal::CONT),
-        Recovery::Space => etcd.alarm_no_space(false).await?,
+        StoreRepair::Thaw => etcd.signal(Signal::CONT),
+        StoreRepair::Space => etcd.alarm_no_space(false).await?,
     }
     etcd.wait_ready(WHOLE).await?;
-    if recovery == Recovery::Everything {
+    if recovery == StoreRepair::Everything {
         field.start(&field.all())?;
     }
     Ok(())

@@ -8,16 +8,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::Context;
 
 use crate::cluster::hosts::Cut;
-use crate::cluster::node::Node;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::{Cluster, canary};
-use crate::fault::On;
+use crate::fault::FaultTarget;
 
 /// The value if no node was hit yet.
-const NOBODY: u8 = u8::MAX;
+const NO_NODE: u8 = u8::MAX;
 
 /// A cluster with its active faults.
 #[derive(Debug)]
-pub struct Field {
+pub struct FaultedCluster {
     /// The cluster.
     pub cluster: Cluster,
     cuts: Mutex<Cuts>,
@@ -31,18 +31,18 @@ struct Cuts {
     in_force: BTreeMap<u32, BTreeSet<Cut>>,
 }
 
-impl Field {
+impl FaultedCluster {
     /// A cluster without faults.
     #[must_use]
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, cuts: Mutex::default(), last: AtomicU8::new(NOBODY) }
+        Self { cluster, cuts: Mutex::default(), last: AtomicU8::new(NO_NODE) }
     }
 
     /// The node with this index.
     ///
     /// # Errors
     /// If there is none.
-    pub fn node(&self, index: u8) -> anyhow::Result<&Node> {
+    pub fn node(&self, index: u8) -> anyhow::Result<&ClusterNode> {
         self.cluster.nodes.get(usize::from(index)).with_context(|| format!("there is no node {index}"))
     }
 
@@ -59,22 +59,22 @@ impl Field {
     }
 
     /// The node that a fault hits now. `None` if there is none.
-    pub async fn choose(&self, on: On) -> Option<u8> {
+    pub async fn choose(&self, on: FaultTarget) -> Option<u8> {
         let leader = async || {
             let leader = self.cluster.leader().await?;
             self.index(&leader.name)
         };
         match on {
-            On::Node(node) => self.all().contains(&node).then_some(node),
-            On::Same => Some(self.last.load(Ordering::Relaxed)).filter(|node| *node != NOBODY),
-            On::Leader => leader().await,
-            On::Replica | On::OtherReplica => {
+            FaultTarget::Node(node) => self.all().contains(&node).then_some(node),
+            FaultTarget::Same => Some(self.last.load(Ordering::Relaxed)).filter(|node| *node != NO_NODE),
+            FaultTarget::Leader => leader().await,
+            FaultTarget::Replica | FaultTarget::OtherReplica => {
                 let leader = leader().await?;
                 let running = |node: &u8| self.node(*node).is_ok_and(|node| node.postmaster().is_some());
                 let mut running = self.others(leader).into_iter().filter(running);
-                running.nth(usize::from(on == On::OtherReplica))
+                running.nth(usize::from(on == FaultTarget::OtherReplica))
             }
-            On::All | On::Store => None,
+            FaultTarget::All | FaultTarget::Store => None,
         }
     }
 
@@ -108,7 +108,7 @@ impl Field {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn start_node(&self, node: &Node) -> anyhow::Result<()> {
+    pub fn start_node(&self, node: &ClusterNode) -> anyhow::Result<()> {
         let args = [node.file().display().to_string()];
         let mut env = super::clock::environment(&self.cluster.spec, node);
         let lacking = self.cluster.spec.canary.map(|canary| canary.name().to_owned());
@@ -116,7 +116,7 @@ impl Field {
         node.start_with(&args, &env)
     }
 
-    /// Adds cuts to the active ones. Returns a number for [`Field::mend`].
+    /// Adds cuts to the active ones. Returns a number for [`FaultedCluster::mend`].
     ///
     /// # Errors
     /// If hosts of this kind do not support these cuts.

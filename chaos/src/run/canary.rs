@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 
-use crate::check::Finding;
+use crate::check::CheckOutcome;
 use crate::cluster::canary::Canary;
-use crate::cluster::hosts::Kind;
-use crate::run::environment::Machine;
-use crate::run::execute::Teller;
+use crate::cluster::hosts::HostKind;
+use crate::run::environment::MachineFeatures;
+use crate::run::execute::RunPrinter;
 use crate::run::{command, execute};
-use crate::scenarios::schedule::{Commits, Schedule, StoreKind};
+use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
 use crate::{check, scenarios};
 
 impl Canary {
@@ -48,9 +48,9 @@ impl Canary {
     pub fn schedule(self, seed: u64, store: StoreKind) -> anyhow::Result<Schedule> {
         // Only without synchronous replication can a second primary acknowledge writes.
         let (name, commits) = match self {
-            Self::Fencer => ("daemon-frozen", Commits::Async),
-            Self::Gate => ("nothing-sent-leader-dies", Commits::Sync),
-            Self::Proofs => ("made-anew", Commits::Sync),
+            Self::Fencer => ("daemon-frozen", CommitMode::Async),
+            Self::Gate => ("nothing-sent-leader-dies", CommitMode::Sync),
+            Self::Proofs => ("made-anew", CommitMode::Sync),
         };
         let plan = Schedule::of(&scenarios::named(name)?, seed, store);
         Ok(Schedule { canary: Some(self), name: format!("canary-{}", self.name()), commits, ..plan })
@@ -71,7 +71,7 @@ pub struct CanaryArgs {
     store: StoreKind,
     /// The kind of hosts [default: namespaces, if this machine supports them]
     #[arg(long, value_enum)]
-    hosts: Option<Kind>,
+    hosts: Option<HostKind>,
     /// The directory for the reports.
     #[arg(long, default_value = "chaos-reports")]
     to: std::path::PathBuf,
@@ -82,7 +82,7 @@ pub struct CanaryArgs {
 /// # Errors
 /// If a canary cannot be run.
 pub async fn run(args: &CanaryArgs) -> anyhow::Result<ExitCode> {
-    let machine = Machine::look(args.hosts).await?;
+    let machine = MachineFeatures::look(args.hosts).await?;
     std::fs::create_dir_all(&args.to).with_context(|| format!("make {}", args.to.display()))?;
     let chosen = if args.canaries.is_empty() {
         crate::cluster::canary::Canary::ALL.to_vec()
@@ -114,10 +114,10 @@ pub async fn run(args: &CanaryArgs) -> anyhow::Result<ExitCode> {
 pub async fn caught(
     canary: Canary,
     plan: &Schedule,
-    machine: &Machine,
+    machine: &MachineFeatures,
     to: &Path,
 ) -> anyhow::Result<Option<String>> {
-    let history = execute::play(plan, machine, Teller { loud: true }).await?;
+    let history = execute::play(plan, machine, RunPrinter { loud: true }).await?;
     let verdicts = check::judge(&history);
     command::write(&history, to)?;
     anyhow::ensure!(
@@ -126,7 +126,7 @@ pub async fn caught(
         plan.name
     );
     let found = verdicts.iter().find(|verdict| verdict.law == canary.law());
-    let broken = found.filter(|verdict| verdict.finding == Finding::Broken);
+    let broken = found.filter(|verdict| verdict.finding == CheckOutcome::Broken);
     Ok(broken.map(|verdict| verdict.words.first().cloned().unwrap_or_default()))
 }
 #[cfg(test)]

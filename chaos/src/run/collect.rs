@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::check::history::{End, Lineage, Ticket};
-use crate::cluster::node::Node;
-use crate::cluster::sql::Session;
+use crate::check::history::{FinalState, ObservedTicket, TimelinesOnDisk};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
-use crate::fault::Field;
+use crate::fault::FaultedCluster;
 use crate::fault::operator::MOVED_ASIDE;
 use crate::workload::history::lsn;
 
@@ -25,7 +25,7 @@ const REPLAY: Duration = Duration::from_secs(20);
 const QUERY: Duration = Duration::from_secs(30);
 
 /// Fills in the end of a run with everything that can be read.
-pub async fn end(field: &Field, mut end: End) -> End {
+pub async fn end(field: &FaultedCluster, mut end: FinalState) -> FinalState {
     let nodes = &field.cluster.nodes;
     // Without a leader the rows are not read.
     let leader = match end.leader {
@@ -53,8 +53,8 @@ pub async fn end(field: &Field, mut end: End) -> End {
     end
 }
 
-async fn rows(leader: &Node, end: &mut End) -> anyhow::Result<()> {
-    let session = Session::open(leader.postgres, QUERY).await?;
+async fn rows(leader: &ClusterNode, end: &mut FinalState) -> anyhow::Result<()> {
+    let session = SqlSession::open(leader.postgres, QUERY).await?;
     let ids = session.rows("select id from writes", QUERY).await?;
     end.present = ids.iter().flatten().map(|id| id.parse()).collect::<Result<_, _>>()?;
     for row in session.rows("select id, v from registers", QUERY).await? {
@@ -68,7 +68,7 @@ async fn rows(leader: &Node, end: &mut End) -> anyhow::Result<()> {
 }
 
 /// Checks that both nodes have the same rows in every table of the workload.
-async fn same_rows(leader: &Node, replica: &Node) -> anyhow::Result<()> {
+async fn same_rows(leader: &ClusterNode, replica: &ClusterNode) -> anyhow::Result<()> {
     let position = leader.cell("select pg_current_wal_lsn()").await?;
     let sql = format!("select pg_last_wal_replay_lsn() >= '{position}'");
     until(REPLAY, "a replica to replay everything", async || {
@@ -84,7 +84,7 @@ async fn same_rows(leader: &Node, replica: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn lineage(index: u8, node: &Node) -> Lineage {
+async fn lineage(index: u8, node: &ClusterNode) -> TimelinesOnDisk {
     let wal = node.data().join("pg_wal");
     let names: Vec<String> = std::fs::read_dir(&wal)
         .into_iter()
@@ -108,7 +108,7 @@ async fn lineage(index: u8, node: &Node) -> Lineage {
         .filter(|name| is_whole(name, position, &files))
         .filter_map(|name| Some((name.clone(), digest(&wal.join(name))?)));
     let segments = segments.collect();
-    Lineage { node: index, files, segments, system }
+    TimelinesOnDisk { node: index, files, segments, system }
 }
 
 /// Bytes in a WAL segment. The clusters of the harness use the default.
@@ -153,7 +153,7 @@ fn digest(file: &Path) -> Option<String> {
 /// Reads every ticket in every quarantine. Directories that an operator moved aside by hand count
 /// too.
 #[must_use]
-pub fn tickets(field: &Field) -> Vec<Ticket> {
+pub fn tickets(field: &FaultedCluster) -> Vec<ObservedTicket> {
     let numbered = (0u8..).zip(&field.cluster.nodes);
     numbered
         .flat_map(|(index, node)| {
@@ -168,18 +168,23 @@ pub fn tickets(field: &Field) -> Vec<Ticket> {
         .collect()
 }
 
-fn by_hand(node: u8, entry: &DirEntry) -> Option<Ticket> {
+fn by_hand(node: u8, entry: &DirEntry) -> Option<ObservedTicket> {
     let is_moved = entry.file_name().to_string_lossy().starts_with(MOVED_ASIDE);
-    is_moved.then(|| Ticket { node, inode: entry.ino(), why: "moved aside by hand".into(), is_kept: true })
+    is_moved.then(|| ObservedTicket {
+        node,
+        inode: entry.ino(),
+        why: "moved aside by hand".into(),
+        is_kept: true,
+    })
 }
 
-fn ticket(node: u8, entry: &Path) -> Option<Ticket> {
+fn ticket(node: u8, entry: &Path) -> Option<ObservedTicket> {
     let ticket: Value = serde_json::from_slice(&std::fs::read(entry.join("ticket.json")).ok()?).ok()?;
     let first = ticket.pointer("/moves/0")?;
     let inode = first.get("inode")?.as_u64()?;
     let why = ticket.get("why").and_then(Value::as_str).unwrap_or_default().to_owned();
     let is_kept = std::fs::metadata(first.get("to")?.as_str()?).is_ok_and(|kept| kept.ino() == inode);
-    Some(Ticket { node, inode, why, is_kept })
+    Some(ObservedTicket { node, inode, why, is_kept })
 }
 
 #[cfg(test)]

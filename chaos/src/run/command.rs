@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 
-use crate::check::history::History;
-use crate::cluster::hosts::Kind;
-use crate::run::environment::Machine;
-use crate::run::execute::Teller;
+use crate::check::history::RunHistory;
+use crate::cluster::hosts::HostKind;
+use crate::run::environment::MachineFeatures;
+use crate::run::execute::RunPrinter;
 use crate::run::{execute, html_report};
 use crate::scenarios::schedule;
-use crate::scenarios::schedule::{Commits, Schedule, StoreKind};
+use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
 use crate::{check, scenarios};
 
 /// What to run.
@@ -42,10 +42,10 @@ pub struct RunArgs {
     store: StoreKind,
     /// The synchronous mode [default: that of the scenario, or random]
     #[arg(long, value_enum)]
-    commits: Option<Commits>,
+    commits: Option<CommitMode>,
     /// The kind of hosts [default: namespaces, if this machine supports them]
     #[arg(long, value_enum)]
-    hosts: Option<Kind>,
+    hosts: Option<HostKind>,
     /// The directory with the programs of another build, such as the installed one; rolling-upgrade
     /// starts with them.
     #[arg(long, value_name = "DIR")]
@@ -90,7 +90,7 @@ pub async fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let mut machine = Machine::look(args.hosts).await?;
+    let mut machine = MachineFeatures::look(args.hosts).await?;
     machine.older.clone_from(&args.older);
     if let Some(why) = &machine.because {
         println!("hosts are {}: {why}", machine.hosts);
@@ -99,7 +99,7 @@ async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
     std::fs::create_dir_all(&args.to).with_context(|| format!("make {}", args.to.display()))?;
     let mut broken = Vec::new();
     for plan in &plans {
-        let history = execute::play(plan, &machine, Teller { loud: true }).await?;
+        let history = execute::play(plan, &machine, RunPrinter { loud: true }).await?;
         let (name, well) = write(&history, &args.to)?;
         if !well {
             broken.push(name);
@@ -115,7 +115,7 @@ async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(1))
 }
 
-fn plans(args: &RunArgs, machine: &Machine) -> anyhow::Result<Vec<Schedule>> {
+fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedule>> {
     let seed = args.seed.unwrap_or_else(any_seed);
     let can = |need| machine.has(need, args.store);
     if let Some(file) = &args.schedule {
@@ -177,7 +177,7 @@ fn read_schedule(file: &Path) -> anyhow::Result<Schedule> {
 
 /// Writes the JSON and HTML reports and prints the verdicts. Returns the run's name, and true if
 /// every law was kept.
-pub(super) fn write(history: &History, to: &Path) -> anyhow::Result<(String, bool)> {
+pub(super) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, bool)> {
     let verdicts = check::judge(history);
     let name = format!("{}-{}", history.schedule.name, history.schedule.seed);
     let (json, html) = (to.join(format!("{name}.json")), to.join(format!("{name}.html")));
@@ -210,7 +210,7 @@ pub fn list() -> String {
 /// If the file is not a report.
 pub fn report(file: &Path) -> anyhow::Result<ExitCode> {
     let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-    let history: History =
+    let history: RunHistory =
         serde_json::from_str(&text).with_context(|| format!("{} is no report of a run", file.display()))?;
     let verdicts = check::judge(&history);
     let html = file.with_extension("html");

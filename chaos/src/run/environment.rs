@@ -6,17 +6,17 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::cluster::hosts::Kind;
-use crate::cluster::spec::{Program, Spec};
+use crate::cluster::hosts::HostKind;
+use crate::cluster::spec::{HaProgram, Spec};
 use crate::cluster::{disk, packages};
-use crate::fault::{Need, cgroup, clock};
-use crate::scenarios::schedule::{Commits, Schedule, StoreKind};
+use crate::fault::{FaultRequirement, cgroup, clock};
+use crate::scenarios::schedule::{CommitMode, Schedule, StoreKind};
 
 /// What this machine can do.
 #[derive(Debug, Clone)]
-pub struct Machine {
+pub struct MachineFeatures {
     /// How hosts are made.
-    pub hosts: Kind,
+    pub hosts: HostKind,
     /// Why a better kind of host is not available, if one exists.
     pub because: Option<String>,
     /// The directory of the programs of another build, if the user gave one.
@@ -24,33 +24,33 @@ pub struct Machine {
     volumes: Result<(), String>,
 }
 
-impl Machine {
+impl MachineFeatures {
     /// Finds out what this machine can do. `hosts` is the kind that the user asked for.
     ///
     /// # Errors
     /// If the user asked for namespaces and this machine does not allow them.
-    pub async fn look(hosts: Option<Kind>) -> anyhow::Result<Self> {
+    pub async fn look(hosts: Option<HostKind>) -> anyhow::Result<Self> {
         let (hosts, because) = match hosts {
-            Some(Kind::Namespaces) => {
+            Some(HostKind::Namespaces) => {
                 crate::cluster::hosts::netns::works().await?;
-                (Kind::Namespaces, None)
+                (HostKind::Namespaces, None)
             }
             Some(kind) => (kind, None),
-            None => Kind::best().await,
+            None => HostKind::best().await,
         };
         Ok(Self { hosts, because, older: None, volumes: disk::works().map_err(|why| format!("{why:#}")) })
     }
 
     /// True if this machine has what a fault needs.
     #[must_use]
-    pub fn has(&self, need: Need, store: StoreKind) -> bool {
+    pub fn has(&self, need: FaultRequirement, store: StoreKind) -> bool {
         match need {
-            Need::Namespaces => self.hosts == Kind::Namespaces,
-            Need::Volumes => self.volumes.is_ok(),
-            Need::Faketime => clock::library().is_some(),
-            Need::Memory => cgroup::has("memory"),
-            Need::Etcd => store == StoreKind::Etcd,
-            Need::Older => self.older.is_some(),
+            FaultRequirement::Namespaces => self.hosts == HostKind::Namespaces,
+            FaultRequirement::Volumes => self.volumes.is_ok(),
+            FaultRequirement::Faketime => clock::library().is_some(),
+            FaultRequirement::Memory => cgroup::has("memory"),
+            FaultRequirement::Etcd => store == StoreKind::Etcd,
+            FaultRequirement::Older => self.older.is_some(),
         }
     }
 }
@@ -59,9 +59,9 @@ impl Machine {
 ///
 /// # Errors
 /// If the machine lacks something that a fault needs. The message names it.
-pub async fn spec(schedule: &Schedule, machine: &Machine) -> anyhow::Result<Spec> {
-    if schedule.wants(Need::Faketime) && clock::library().is_none() {
-        packages::install(&[packages::Need::Faketime])?;
+pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Result<Spec> {
+    if schedule.wants(FaultRequirement::Faketime) && clock::library().is_none() {
+        packages::install(&[packages::RequiredProgram::Faketime])?;
     }
     for need in schedule.needs() {
         anyhow::ensure!(
@@ -70,13 +70,13 @@ pub async fn spec(schedule: &Schedule, machine: &Machine) -> anyhow::Result<Spec
             schedule.name
         );
     }
-    let mut spec = Spec::new(Program::Matriarch, 3).with_haproxy().with_hosts(machine.hosts);
+    let mut spec = Spec::new(HaProgram::Matriarch, 3).with_haproxy().with_hosts(machine.hosts);
     spec.scope = "chaos".to_owned();
     spec.etcd = if schedule.store == StoreKind::Etcd { 3 } else { 0 };
-    spec.volumes = schedule.wants(Need::Volumes).then_some(disk::FileSystem::Ext4);
-    spec.clocks = schedule.wants(Need::Faketime);
+    spec.volumes = schedule.wants(FaultRequirement::Volumes).then_some(disk::FileSystem::Ext4);
+    spec.clocks = schedule.wants(FaultRequirement::Faketime);
     spec.canary = schedule.canary;
-    spec.older = machine.older.clone().filter(|_| schedule.wants(Need::Older));
+    spec.older = machine.older.clone().filter(|_| schedule.wants(FaultRequirement::Older));
     Ok(spec.dcs(&dcs(schedule)))
 }
 
@@ -94,12 +94,12 @@ fn dcs(schedule: &Schedule) -> Value {
 
 /// `synchronous_mode` and `synchronous_mode_strict` for this level of commit safety.
 #[must_use]
-pub fn modes(commits: Commits) -> (Value, bool) {
+pub fn modes(commits: CommitMode) -> (Value, bool) {
     match commits {
-        Commits::Async => (json!(false), false),
-        Commits::Sync => (json!(true), false),
-        Commits::Strict => (json!(true), true),
-        Commits::Quorum => (json!("quorum"), false),
+        CommitMode::Async => (json!(false), false),
+        CommitMode::Sync => (json!(true), false),
+        CommitMode::Strict => (json!(true), true),
+        CommitMode::Quorum => (json!("quorum"), false),
     }
 }
 

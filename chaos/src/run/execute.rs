@@ -11,18 +11,18 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::check::history::{End, Happening, History, seconds};
+use crate::check::history::{FaultRecord, FinalState, RunHistory, seconds};
 use crate::cluster::Cluster;
 use crate::cluster::wait::until;
 use crate::fault;
-use crate::fault::{Cure, Field, Strike, Struck};
-use crate::run::environment::Machine;
-use crate::run::observer::Notes;
+use crate::fault::{FaultRepair, FaultedCluster, InjectedFault, ScheduledFault};
+use crate::run::environment::MachineFeatures;
+use crate::run::observer::SharedObservations;
 use crate::run::{collect, environment, observer};
 use crate::scenarios::schedule::Schedule;
 use crate::workload::clients;
-use crate::workload::clients::Crowd;
-use crate::workload::history::Pen;
+use crate::workload::clients::RunningClients;
+use crate::workload::history::HistoryWriter;
 
 /// How long a new cluster may take to become healthy.
 const START: Duration = Duration::from_secs(90);
@@ -33,12 +33,12 @@ const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Prints events of the run.
 #[derive(Debug, Clone, Copy)]
-pub struct Teller {
+pub struct RunPrinter {
     /// False to print nothing.
     pub loud: bool,
 }
 
-impl Teller {
+impl RunPrinter {
     fn say(self, at: u64, words: &str) {
         if self.loud {
             println!("[{:7.1} s] {words}", seconds(at));
@@ -52,10 +52,14 @@ impl Teller {
 /// If the cluster cannot be started, or the machine lacks what the schedule needs.
 /// A fault without effect and a cluster that does not recover are no errors: the history records
 /// them.
-pub async fn play(schedule: &Schedule, machine: &Machine, teller: Teller) -> anyhow::Result<History> {
+pub async fn play(
+    schedule: &Schedule,
+    machine: &MachineFeatures,
+    printer: RunPrinter,
+) -> anyhow::Result<RunHistory> {
     let spec = environment::spec(schedule, machine).await?;
-    let field = Field::new(Cluster::prepare(spec).await?);
-    if teller.loud {
+    let field = FaultedCluster::new(Cluster::prepare(spec).await?);
+    if printer.loud {
         println!(
             "{}, seed {}, on {}; {}",
             schedule.name,
@@ -76,9 +80,9 @@ pub async fn play(schedule: &Schedule, machine: &Machine, teller: Teller) -> any
         commits_wait(&field.cluster).await?;
     }
     let began = api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
-    let pen = Pen::new(Moment::now());
-    let played = under_clients(schedule, &field, &pen, teller).await?;
-    Ok(History {
+    let history_writer = HistoryWriter::new(Moment::now());
+    let played = under_clients(schedule, &field, &history_writer, printer).await?;
+    Ok(RunHistory {
         schedule: schedule.clone(),
         began,
         hosts: machine.hosts.to_string(),
@@ -98,32 +102,32 @@ async fn commits_wait(cluster: &Cluster) -> anyhow::Result<()> {
 
 async fn under_clients(
     schedule: &Schedule,
-    field: &Field,
-    pen: &Pen,
-    teller: Teller,
-) -> anyhow::Result<History> {
+    field: &FaultedCluster,
+    history_writer: &HistoryWriter,
+    printer: RunPrinter,
+) -> anyhow::Result<RunHistory> {
     let cluster = &field.cluster;
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let crowd = Crowd::start(routed, &cluster.servers(), schedule.seed, pen);
-    let notes = Notes::default();
+    let crowd = RunningClients::start(routed, &cluster.servers(), schedule.seed, history_writer);
+    let notes = SharedObservations::default();
     let (stop, watching) = watch::channel(false);
     let mut observers = JoinSet::new();
     for node in observer::nodes(cluster) {
-        observers.spawn(observer::watch(node, notes.clone(), pen.clone(), watching.clone()));
+        observers.spawn(observer::watch(node, notes.clone(), history_writer.clone(), watching.clone()));
     }
     let (happenings, end) = {
         let course = async {
-            let happenings = strikes(schedule, field, pen, teller).await;
-            let end = settle(schedule, field, (&crowd, pen), teller).await;
+            let happenings = strikes(schedule, field, history_writer, printer).await;
+            let end = settle(schedule, field, (&crowd, history_writer), printer).await;
             (happenings, end)
         };
         tokio::select! {
             played = course => played,
-            () = store_watch(field, &notes, pen, teller) => (Vec::new(), End::default()),
-            () = progress(&crowd, pen, teller) => (Vec::new(), End::default()),
+            () = store_watch(field, &notes, history_writer, printer) => (Vec::new(), FinalState::default()),
+            () = progress(&crowd, history_writer, printer) => (Vec::new(), FinalState::default()),
         }
     };
-    let length = pen.now();
+    let length = history_writer.now();
     stop.send_replace(true);
     let journal = crowd.stop().await;
     while observers.join_next().await.is_some() {}
@@ -134,7 +138,7 @@ async fn under_clients(
         .filter_map(|all| all.last_mut())
         .for_each(|last| last.to = length);
     let end = collect::end(field, end).await;
-    Ok(History {
+    Ok(RunHistory {
         schedule: schedule.clone(),
         began: String::new(),
         hosts: String::new(),
@@ -151,9 +155,14 @@ async fn under_clients(
 }
 
 /// Runs every fault at its time; faults may overlap. Returns them in the order of their start.
-async fn strikes(schedule: &Schedule, field: &Field, pen: &Pen, teller: Teller) -> Vec<Happening> {
+async fn strikes(
+    schedule: &Schedule,
+    field: &FaultedCluster,
+    history_writer: &HistoryWriter,
+    printer: RunPrinter,
+) -> Vec<FaultRecord> {
     let start = Moment::now();
-    let each = schedule.strikes.iter().map(|strike| one(start, strike, field, pen, teller));
+    let each = schedule.strikes.iter().map(|strike| one(start, strike, field, history_writer, printer));
     let mut under_way: FuturesUnordered<_> = each.collect();
     let mut happenings = Vec::new();
     while let Some(happening) = under_way.next().await {
@@ -165,10 +174,16 @@ async fn strikes(schedule: &Schedule, field: &Field, pen: &Pen, teller: Teller) 
     happenings
 }
 
-async fn one(start: Moment, strike: &Strike, field: &Field, pen: &Pen, teller: Teller) -> Happening {
+async fn one(
+    start: Moment,
+    strike: &ScheduledFault,
+    field: &FaultedCluster,
+    history_writer: &HistoryWriter,
+    printer: RunPrinter,
+) -> FaultRecord {
     tokio::time::sleep(strike.begins().saturating_sub(Moment::now().since(start))).await;
-    let from = pen.now();
-    let mut happening = Happening {
+    let from = history_writer.now();
+    let mut happening = FaultRecord {
         fault: strike.to_string(),
         node: None,
         from,
@@ -178,39 +193,44 @@ async fn one(start: Moment, strike: &Strike, field: &Field, pen: &Pen, teller: T
     };
     let began = Moment::now();
     let cure = match fault::strike(field, strike).await {
-        Ok(Struck::Hit { node, words, cure }) => {
-            teller.say(from, &format!("FAULT {words}"));
+        Ok(InjectedFault::Hit { node, words, cure }) => {
+            printer.say(from, &format!("FAULT {words}"));
             (happening.node, happening.words, happening.took) = (node, words, true);
             cure
         }
-        Ok(Struck::Missed(words)) => {
-            teller.say(from, &format!("fault missed: {strike}: {words}"));
+        Ok(InjectedFault::Missed(words)) => {
+            printer.say(from, &format!("fault missed: {strike}: {words}"));
             happening.words = words;
-            Cure::None
+            FaultRepair::None
         }
         Err(error) => {
-            teller.say(from, &format!("THE FAULT DID NOT TAKE: {strike}: {error:#}"));
+            printer.say(from, &format!("THE FAULT DID NOT TAKE: {strike}: {error:#}"));
             happening.words = format!("{error:#}");
-            Cure::None
+            FaultRepair::None
         }
     };
     tokio::time::sleep(strike.lasts().saturating_sub(Moment::now().since(began))).await;
     if let Err(error) = fault::cure(field, cure).await {
-        teller.say(pen.now(), &format!("THE FAULT DID NOT END: {strike}: {error:#}"));
+        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {strike}: {error:#}"));
         happening.took = false;
         happening.words.push_str(&format!("; it did not end: {error:#}"));
     }
-    happening.to = pen.now();
+    happening.to = history_writer.now();
     if happening.took && strike.for_ms > 1_000 {
-        teller.say(happening.to, &format!("ended: {strike}"));
+        printer.say(happening.to, &format!("ended: {strike}"));
     }
     happening
 }
 
 /// Waits until the cluster is healthy again without help, after the last fault has ended.
-async fn settle(schedule: &Schedule, field: &Field, clients: (&Crowd, &Pen), teller: Teller) -> End {
-    let ((crowd, pen), began) = (clients, Moment::now());
-    let mut end = End::default();
+async fn settle(
+    schedule: &Schedule,
+    field: &FaultedCluster,
+    clients: (&RunningClients, &HistoryWriter),
+    printer: RunPrinter,
+) -> FinalState {
+    let ((crowd, history_writer), began) = (clients, Moment::now());
+    let mut end = FinalState::default();
     // Start daemons that have exited, as a supervisor such as systemd does.
     if let Err(error) = field.start(&field.all()) {
         end.complaint = Some(format!("{error:#}"));
@@ -218,7 +238,7 @@ async fn settle(schedule: &Schedule, field: &Field, clients: (&Crowd, &Pen), tel
     let limit = Duration::from_millis(schedule.converge_ms);
     let well = async {
         let leader = field.cluster.wait_healthy(limit).await?;
-        let asked = pen.now();
+        let asked = history_writer.now();
         let left = limit.saturating_sub(Moment::now().since(began)).max(Duration::from_secs(5));
         until(left, "acknowledged writes", async || Ok(crowd.acked().1.filter(|at| *at > asked).map(|_| ())))
             .await?;
@@ -229,10 +249,13 @@ async fn settle(schedule: &Schedule, field: &Field, clients: (&Crowd, &Pen), tel
             let took = Moment::now().since(began);
             end.leader = Some(leader);
             end.converged_ms = u64::try_from(took.as_millis()).ok();
-            teller.say(pen.now(), &format!("all is well {:.1} s after the last fault", took.as_secs_f64()));
+            printer.say(
+                history_writer.now(),
+                &format!("all is well {:.1} s after the last fault", took.as_secs_f64()),
+            );
         }
         Err(error) => {
-            teller.say(pen.now(), "the cluster does not recover");
+            printer.say(history_writer.now(), "the cluster does not recover");
             end.complaint = Some(format!("{error:#}"));
         }
     }
@@ -240,16 +263,21 @@ async fn settle(schedule: &Schedule, field: &Field, clients: (&Crowd, &Pen), tel
 }
 
 /// Records and prints the holder of the leader key. Runs until it is cancelled.
-async fn store_watch(field: &Field, notes: &Notes, pen: &Pen, teller: Teller) {
+async fn store_watch(
+    field: &FaultedCluster,
+    notes: &SharedObservations,
+    history_writer: &HistoryWriter,
+    printer: RunPrinter,
+) {
     let (name, mut last) = (field.cluster.key("leader"), String::new());
     loop {
         let looked = tokio::time::timeout(STORE * 5, field.cluster.store.get(&name)).await;
         if let Ok(Ok(key)) = looked {
             let holder = key.map_or_else(|| "nobody".to_owned(), |key| key.value);
-            let at = pen.now();
+            let at = history_writer.now();
             observer::holder(notes, Some(&holder), at);
             if holder != last {
-                teller.say(at, &format!("the leader key: {holder}"));
+                printer.say(at, &format!("the leader key: {holder}"));
                 last = holder;
             }
         }
@@ -258,15 +286,15 @@ async fn store_watch(field: &Field, notes: &Notes, pen: &Pen, teller: Teller) {
 }
 
 /// Prints how many rows were acknowledged. Runs until it is cancelled.
-async fn progress(crowd: &Crowd, pen: &Pen, teller: Teller) {
+async fn progress(crowd: &RunningClients, history_writer: &HistoryWriter, printer: RunPrinter) {
     let mut before = 0;
     loop {
         tokio::time::sleep(PROGRESS).await;
-        let ((acked, newest), now) = (crowd.acked(), pen.now());
+        let ((acked, newest), now) = (crowd.acked(), history_writer.now());
         let silent = seconds(now.saturating_sub(newest.unwrap_or_default()));
         let out = if silent > 0.5 { format!(", OUT for {silent:.1} s") } else { String::new() };
         let rate = (acked - before) as f64 / PROGRESS.as_secs_f64();
-        teller.say(now, &format!("{acked} rows acknowledged, {rate:.0}/s{out}"));
+        printer.say(now, &format!("{acked} rows acknowledged, {rate:.0}/s{out}"));
         before = acked;
     }
 }

@@ -4,11 +4,11 @@
 use std::fmt::Write as _;
 
 use crate::check;
-use crate::check::history::{History, seconds};
-use crate::check::{Finding, Verdict};
+use crate::check::history::{RunHistory, seconds};
+use crate::check::{CheckOutcome, CheckVerdict};
 use crate::run::timeline_svg;
 use crate::run::timeline_svg::escape;
-use crate::workload::history::Outcome;
+use crate::workload::history::AttemptOutcome;
 
 /// Styles with colours for light and dark mode.
 const STYLE: &str = "
@@ -31,7 +31,7 @@ svg .ground{fill:var(--line);opacity:.5}svg .tick{stroke:var(--line)}
 
 /// The HTML page.
 #[must_use]
-pub fn html(history: &History, verdicts: &[Verdict]) -> String {
+pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
     let schedule = &history.schedule;
     let mut text = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
@@ -100,21 +100,21 @@ const KEY: &str = "<p class=\"key dim\"><span><i style=\"background:var(--p)\"><
 
 /// True if no law was broken.
 #[must_use]
-pub fn is_well(verdicts: &[Verdict]) -> bool {
-    verdicts.iter().all(|verdict| verdict.finding != Finding::Broken)
+pub fn is_well(verdicts: &[CheckVerdict]) -> bool {
+    verdicts.iter().all(|verdict| verdict.finding != CheckOutcome::Broken)
 }
 
-fn word(finding: Finding) -> (&'static str, &'static str) {
+fn word(finding: CheckOutcome) -> (&'static str, &'static str) {
     match finding {
-        Finding::Kept => ("kept", "kept"),
-        Finding::Broken => ("broken", "BROKEN"),
-        Finding::Silent => ("silent", "not judged"),
+        CheckOutcome::Kept => ("kept", "kept"),
+        CheckOutcome::Broken => ("broken", "BROKEN"),
+        CheckOutcome::Silent => ("silent", "not judged"),
     }
 }
 
 /// Key figures of the run, such as acknowledged rows and the longest outage.
 #[must_use]
-pub fn figures(history: &History) -> Vec<(&'static str, String)> {
+pub fn figures(history: &RunHistory) -> Vec<(&'static str, String)> {
     let inserts = &history.journal.inserts;
     let count = |outcome| inserts.iter().filter(|insert| insert.outcome == outcome).count().to_string();
     let out: Vec<f64> = timeline_svg::availability(history)
@@ -127,9 +127,9 @@ pub fn figures(history: &History) -> Vec<(&'static str, String)> {
     let changes =
         changes.iter().zip(changes.iter().skip(1)).filter(|(one, next)| one.what != next.what).count();
     vec![
-        ("rows acknowledged", count(Outcome::Ok)),
-        ("rows refused", count(Outcome::Failed)),
-        ("rows of unknown fate", count(Outcome::Unknown)),
+        ("rows acknowledged", count(AttemptOutcome::Ok)),
+        ("rows refused", count(AttemptOutcome::Failed)),
+        ("rows of unknown fate", count(AttemptOutcome::Unknown)),
         ("acknowledged rows missing in the end", check::no_lost_commit::lost(history).len().to_string()),
         ("overlap of writers", format!("{:.1} ms", seconds(check::single_writer::overlap(history)) * 1000.0)),
         ("changes of the leader", changes.to_string()),
@@ -144,7 +144,7 @@ pub fn figures(history: &History) -> Vec<(&'static str, String)> {
 
 /// The verdicts and main figures as text for a terminal.
 #[must_use]
-pub fn lines(history: &History, verdicts: &[Verdict]) -> String {
+pub fn lines(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
     let mut text = String::new();
     for verdict in verdicts {
         let (_, word) = word(verdict.finding);

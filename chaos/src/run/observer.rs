@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::check::history::{Directory, Stretch};
+use crate::check::history::{ObservedDataDir, Period};
 use crate::cluster::{Cluster, http};
-use crate::workload::history::Pen;
+use crate::workload::history::HistoryWriter;
 
 /// Interval between two checks.
 const PACE: Duration = Duration::from_millis(100);
@@ -20,29 +20,29 @@ const ANSWER: Duration = Duration::from_millis(800);
 
 /// Everything observed so far.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct RunObservations {
     /// The roles of each node.
-    pub roles: BTreeMap<u8, Vec<Stretch>>,
+    pub roles: BTreeMap<u8, Vec<Period>>,
     /// The holders of the leader key.
-    pub lease: Vec<Stretch>,
+    pub lease: Vec<Period>,
     /// The data directories.
-    pub directories: Vec<Directory>,
+    pub directories: Vec<ObservedDataDir>,
 }
 
 /// The observations, shared between the observer's tasks.
 #[derive(Debug, Clone, Default)]
-pub struct Notes(Arc<Mutex<Seen>>);
+pub struct SharedObservations(Arc<Mutex<RunObservations>>);
 
-impl Notes {
+impl SharedObservations {
     /// Locks and returns the observations.
-    pub fn open(&self) -> MutexGuard<'_, Seen> {
+    pub fn open(&self) -> MutexGuard<'_, RunObservations> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A node that the observer watches.
 #[derive(Debug, Clone)]
-pub struct Watched {
+pub struct ObservedNode {
     index: u8,
     rest: SocketAddr,
     data: PathBuf,
@@ -50,20 +50,25 @@ pub struct Watched {
 
 /// The nodes to watch.
 #[must_use]
-pub fn nodes(cluster: &Cluster) -> Vec<Watched> {
+pub fn nodes(cluster: &Cluster) -> Vec<ObservedNode> {
     let numbered = (0u8..).zip(&cluster.nodes);
-    numbered.map(|(index, node)| Watched { index, rest: node.rest, data: node.data() }).collect()
+    numbered.map(|(index, node)| ObservedNode { index, rest: node.rest, data: node.data() }).collect()
 }
 
 /// Watches one node until `stop` is true. Each node has its own task, so a slow node does not delay
 /// the others.
-pub async fn watch(node: Watched, notes: Notes, pen: Pen, stop: watch::Receiver<bool>) {
+pub async fn watch(
+    node: ObservedNode,
+    notes: SharedObservations,
+    history_writer: HistoryWriter,
+    stop: watch::Receiver<bool>,
+) {
     let mut beat = tokio::time::interval(PACE);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stop.borrow() {
         beat.tick().await;
         let role = role(node.rest).await;
-        let at = pen.now();
+        let at = history_writer.now();
         let mut seen = notes.open();
         note(seen.roles.entry(node.index).or_default(), &role, at);
         if let Some((inode, served)) = directory(&node.data) {
@@ -73,7 +78,7 @@ pub async fn watch(node: Watched, notes: Notes, pen: Pen, stop: watch::Receiver<
 }
 
 /// Records the holder of the leader key.
-pub fn holder(notes: &Notes, holder: Option<&str>, at: u64) {
+pub fn holder(notes: &SharedObservations, holder: Option<&str>, at: u64) {
     note(&mut notes.open().lease, holder.unwrap_or("nobody"), at);
 }
 
@@ -99,26 +104,26 @@ fn directory(data: &std::path::Path) -> Option<(u64, bool)> {
 }
 
 /// Extends the last period if the value is the same. Otherwise begins a new one.
-fn note(stretches: &mut Vec<Stretch>, what: &str, at: u64) {
+fn note(stretches: &mut Vec<Period>, what: &str, at: u64) {
     match stretches.last_mut() {
         Some(last) if last.what == what => last.to = at,
         last => {
             if let Some(last) = last {
                 last.to = at;
             }
-            stretches.push(Stretch { what: what.to_owned(), from: at, to: at });
+            stretches.push(Period { what: what.to_owned(), from: at, to: at });
         }
     }
 }
 
-fn look(directories: &mut Vec<Directory>, node: u8, (inode, served): (u64, bool), at: u64) {
+fn look(directories: &mut Vec<ObservedDataDir>, node: u8, (inode, served): (u64, bool), at: u64) {
     let own = directories.iter_mut().rev().find(|known| known.node == node);
     match own {
         Some(known) if known.inode == inode => {
             known.to = at;
             known.served |= served;
         }
-        _ => directories.push(Directory { node, inode, from: at, to: at, served }),
+        _ => directories.push(ObservedDataDir { node, inode, from: at, to: at, served }),
     }
 }
 
@@ -127,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stretches_grow_and_end_where_the_next_begins() {
+    fn periods_grow_and_end_where_the_next_begins() {
         let mut stretches = Vec::new();
         for (what, at) in [("a", 1), ("a", 2), ("b", 5), ("a", 9)] {
             note(&mut stretches, what, at);

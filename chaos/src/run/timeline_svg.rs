@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use crate::check::history::{Happening, History, Stretch, seconds};
-use crate::workload::history::{Insert, Outcome};
+use crate::check::history::{FaultRecord, Period, RunHistory, seconds};
+use crate::workload::history::{AttemptOutcome, Insert};
 
 /// Width of the drawing, and the x position where the time axis begins.
 const WIDTH: f64 = 1180.0;
@@ -19,7 +19,7 @@ const BAR: f64 = 16.0;
 
 /// Draws the timeline.
 #[must_use]
-pub fn draw(history: &History) -> String {
+pub fn draw(history: &RunHistory) -> String {
     let mut canvas = Canvas { length: history.length.max(1), text: String::new(), y: 10.0 };
     let lanes = canvas.faults(&history.happenings);
     let top = canvas.y;
@@ -74,7 +74,7 @@ impl Canvas {
 
     /// Draws a bar for each fault. Bars that would overlap go below each other. Returns the number
     /// of faults.
-    fn faults(&mut self, happenings: &[Happening]) -> usize {
+    fn faults(&mut self, happenings: &[FaultRecord]) -> usize {
         let mut ends: Vec<f64> = Vec::new();
         let top = self.y;
         self.words("label", 4.0, top + 12.0, "faults");
@@ -99,7 +99,7 @@ impl Canvas {
         happenings.len()
     }
 
-    fn lane(&mut self, label: &str, stretches: &[Stretch], class: impl Fn(&str) -> String) {
+    fn lane(&mut self, label: &str, stretches: &[Period], class: impl Fn(&str) -> String) {
         let y = self.y;
         self.words("label", 4.0, y + 15.0, label);
         self.rect("ground", (0, self.length), (y, ROW), "");
@@ -117,7 +117,7 @@ impl Canvas {
     }
 
     /// Draws a pale band across all rows for the duration of each fault.
-    fn shade(&mut self, happenings: &[Happening], top: f64, bottom: f64) {
+    fn shade(&mut self, happenings: &[FaultRecord], top: f64, bottom: f64) {
         for fault in happenings.iter().filter(|fault| fault.took) {
             self.rect("shade", (fault.from, fault.to), (top - GAP / 2.0, bottom - top), &fault.words);
         }
@@ -165,15 +165,15 @@ fn holder_class(what: &str) -> &'static str {
 }
 
 /// Periods with acknowledged writes. Gaps up to [`OUTAGE`] do not interrupt them.
-fn acks<'a>(inserts: impl Iterator<Item = &'a Insert>) -> Vec<Stretch> {
+fn acks<'a>(inserts: impl Iterator<Item = &'a Insert>) -> Vec<Period> {
     let mut times: Vec<u64> =
-        inserts.filter(|insert| insert.outcome == Outcome::Ok).map(|insert| insert.when.to).collect();
+        inserts.filter(|insert| insert.outcome == AttemptOutcome::Ok).map(|insert| insert.when.to).collect();
     times.sort_unstable();
-    let mut stretches: Vec<Stretch> = Vec::new();
+    let mut stretches: Vec<Period> = Vec::new();
     for at in times {
         match stretches.last_mut() {
             Some(last) if at.saturating_sub(last.to) <= OUTAGE => last.to = at,
-            _ => stretches.push(Stretch { what: "writes".into(), from: at, to: at }),
+            _ => stretches.push(Period { what: "writes".into(), from: at, to: at }),
         }
     }
     stretches
@@ -181,14 +181,14 @@ fn acks<'a>(inserts: impl Iterator<Item = &'a Insert>) -> Vec<Stretch> {
 
 /// Periods with and without acknowledged writes, over all nodes.
 #[must_use]
-pub fn availability(history: &History) -> Vec<Stretch> {
+pub fn availability(history: &RunHistory) -> Vec<Period> {
     let on = acks(history.journal.inserts.iter());
     let mut all = Vec::new();
     let mut before: Option<u64> = None;
     for stretch in on {
         if let Some(before) = before {
             let span = seconds(stretch.from.saturating_sub(before));
-            all.push(Stretch { what: "out".into(), from: before, to: stretch.from });
+            all.push(Period { what: "out".into(), from: before, to: stretch.from });
             if let Some(last) = all.last_mut() {
                 last.what = if span >= 1.0 { format!("out {span:.1} s") } else { "out".into() };
             }

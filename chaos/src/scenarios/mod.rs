@@ -10,8 +10,8 @@ mod processes;
 pub mod schedule;
 mod stores;
 
-use crate::fault::{Fault, On, Strike};
-use crate::scenarios::schedule::Commits;
+use crate::fault::{Fault, FaultTarget, ScheduledFault};
+use crate::scenarios::schedule::CommitMode;
 
 /// The name of random schedules.
 pub const RANDOM: &str = "random";
@@ -26,32 +26,32 @@ pub struct Scenario {
     /// The rows of the fault catalogue that it tests (docs/src/reference/faults.md).
     pub rows: &'static [u16],
     /// The synchronous mode.
-    pub commits: Commits,
+    pub commits: CommitMode,
     /// Whether failsafe mode is on.
     pub failsafe: bool,
     /// True if the selection for CI contains it.
     pub ci: bool,
     /// The faults.
-    pub strikes: Vec<Strike>,
+    pub strikes: Vec<ScheduledFault>,
 }
 
 impl Scenario {
     fn of(name: &'static str, about: &'static str, rows: &'static [u16]) -> Self {
-        Self { name, about, rows, commits: Commits::Sync, failsafe: false, ci: false, strikes: Vec::new() }
+        Self { name, about, rows, commits: CommitMode::Sync, failsafe: false, ci: false, strikes: Vec::new() }
     }
 
     fn strict(mut self) -> Self {
-        self.commits = Commits::Strict;
+        self.commits = CommitMode::Strict;
         self
     }
 
     fn lossy(mut self) -> Self {
-        self.commits = Commits::Async;
+        self.commits = CommitMode::Async;
         self
     }
 
     fn quorum(mut self) -> Self {
-        self.commits = Commits::Quorum;
+        self.commits = CommitMode::Quorum;
         self
     }
 
@@ -67,13 +67,13 @@ impl Scenario {
 
     /// Adds a fault that starts `after_ms` after the start of the previous one. The first starts
     /// after 4 s.
-    fn then(mut self, after_ms: u64, for_ms: u64, on: On, fault: Fault) -> Self {
+    fn then(mut self, after_ms: u64, for_ms: u64, on: FaultTarget, fault: Fault) -> Self {
         let before = self.strikes.last().map_or(4_000, |strike| strike.at_ms);
-        self.strikes.push(Strike { at_ms: before + after_ms, for_ms, on, fault });
+        self.strikes.push(ScheduledFault { at_ms: before + after_ms, for_ms, on, fault });
         self
     }
 
-    fn at_once(self, for_ms: u64, on: On, fault: Fault) -> Self {
+    fn at_once(self, for_ms: u64, on: FaultTarget, fault: Fault) -> Self {
         self.then(0, for_ms, on, fault)
     }
 }

@@ -1,6 +1,6 @@
 //! Scenarios with network partitions.
 
-use crate::fault::{Act, Fault, On, Partition};
+use crate::fault::{Fault, FaultTarget, OperatorAction, Partition};
 use crate::scenarios::Scenario;
 
 /// Scenarios in which the leader loses connections.
@@ -14,37 +14,37 @@ pub fn of_leaders() -> Vec<Scenario> {
             "The leader is cut off from nodes and store; its own clients still reach it.",
             &[53],
         )
-        .at_once(15_000, On::Leader, part(Partition::Isolate))
+        .at_once(15_000, FaultTarget::Leader, part(Partition::Isolate))
         .in_ci(),
         of("leader-isolated-async", "The same without synchronous replication.", &[53, 102]).lossy().at_once(
             15_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::Isolate),
         ),
         of("leader-alone", "The leader is cut off from all hosts, clients too.", &[53, 69]).at_once(
             12_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::Everything),
         ),
         of("halves", "The leader with one member of the store against the rest.", &[53, 72]).at_once(
             12_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::Halves),
         ),
         of("ring", "Each node hears only one neighbour.", &[59]).at_once(
             12_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::Ring),
         ),
         of("leader-mute", "What the leader sends is lost; what is sent to it arrives.", &[57]).at_once(
             12_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::Outward),
         ),
         of("leader-deaf", "Requests of the leader reach the store, the answers do not arrive.", &[57])
-            .at_once(12_000, On::Leader, part(Partition::Inward)),
+            .at_once(12_000, FaultTarget::Leader, part(Partition::Inward)),
         of("leader-without-store", "The leader loses only the store: clients and replicas are fine.", &[54])
-            .at_once(12_000, On::Leader, part(Partition::StoreOnly))
+            .at_once(12_000, FaultTarget::Leader, part(Partition::StoreOnly))
             .in_ci(),
         of(
             "leader-without-store-failsafe",
@@ -52,7 +52,7 @@ pub fn of_leaders() -> Vec<Scenario> {
             &[54],
         )
         .failsafe()
-        .at_once(12_000, On::Leader, part(Partition::StoreOnly)),
+        .at_once(12_000, FaultTarget::Leader, part(Partition::StoreOnly)),
     ]
 }
 
@@ -64,12 +64,12 @@ pub fn of_others() -> Vec<Scenario> {
     vec![
         of("replica-without-store", "A replica loses the store and goes on streaming.", &[55]).at_once(
             10_000,
-            On::Replica,
+            FaultTarget::Replica,
             part(Partition::StoreOnly),
         ),
         of("replication-cut", "Only replication is cut.", &[56]).at_once(
             10_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::ReplicationOnly),
         ),
         of(
@@ -78,12 +78,12 @@ pub fn of_others() -> Vec<Scenario> {
             &[56],
         )
         .strict()
-        .at_once(10_000, On::Leader, part(Partition::ReplicationOnly)),
+        .at_once(10_000, FaultTarget::Leader, part(Partition::ReplicationOnly)),
         of("acknowledgements-cut", "WAL reaches the replicas, their acknowledgements are lost.", &[58])
-            .at_once(10_000, On::Leader, part(Partition::Acknowledgements)),
+            .at_once(10_000, FaultTarget::Leader, part(Partition::Acknowledgements)),
         of("clients-cut", "Only clients lose the leader: there is no failover.", &[68]).at_once(
             8_000,
-            On::Leader,
+            FaultTarget::Leader,
             part(Partition::ClientsOnly),
         ),
         of(
@@ -91,17 +91,17 @@ pub fn of_others() -> Vec<Scenario> {
             "The REST API between nodes is cut, the store is fine: silence is no vote.",
             &[66],
         )
-        .at_once(8_000, On::Leader, part(Partition::PeersOnly))
-        .then(1_000, 8_000, On::Leader, Fault::Operator(Act::StopPostgres)),
+        .at_once(8_000, FaultTarget::Leader, part(Partition::PeersOnly))
+        .then(1_000, 8_000, FaultTarget::Leader, Fault::Operator(OperatorAction::StopPostgres)),
         of("packets-lost", "A fifth of the leader's packets are lost.", &[60]).at_once(
             15_000,
-            On::Leader,
+            FaultTarget::Leader,
             Fault::PacketsLost(20),
         ),
         of("flapping-line", "The leader's line comes and goes.", &[64])
-            .at_once(2_500, On::Leader, part(Partition::Isolate))
-            .then(5_000, 2_500, On::Same, part(Partition::Isolate))
-            .then(5_000, 2_500, On::Same, part(Partition::Isolate))
-            .then(5_000, 2_500, On::Same, part(Partition::Isolate)),
+            .at_once(2_500, FaultTarget::Leader, part(Partition::Isolate))
+            .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate))
+            .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate))
+            .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate)),
     ]
 }

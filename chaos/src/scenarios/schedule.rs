@@ -6,7 +6,9 @@ use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::canary::Canary;
-use crate::fault::{Act, Fault, Loss, Need, On, Part, Partition, Strike};
+use crate::fault::{
+    Fault, FaultRequirement, FaultTarget, NodeProcess, OperatorAction, Partition, ScheduledFault, StoreFault,
+};
 use crate::scenarios;
 use crate::scenarios::Scenario;
 
@@ -18,7 +20,7 @@ const CALM_MS: u64 = 4_000;
 /// The synchronous mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Commits {
+pub enum CommitMode {
     /// Commits wait for no standby; a failover may lose data within the configured limit.
     Async,
     /// `synchronous_mode: on`: commits wait for a standby if there is one.
@@ -29,7 +31,7 @@ pub enum Commits {
     Quorum,
 }
 
-impl Commits {
+impl CommitMode {
     /// True if no acknowledged commit may be lost.
     #[must_use]
     pub fn are_kept(self) -> bool {
@@ -59,7 +61,7 @@ pub struct Schedule {
     /// The store.
     pub store: StoreKind,
     /// The synchronous mode.
-    pub commits: Commits,
+    pub commits: CommitMode,
     /// Whether failsafe mode is on.
     pub failsafe: bool,
     /// The `ttl` of the leader key, in seconds.
@@ -72,7 +74,7 @@ pub struct Schedule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
     /// The faults, in order.
-    pub strikes: Vec<Strike>,
+    pub strikes: Vec<ScheduledFault>,
 }
 
 impl Schedule {
@@ -98,13 +100,18 @@ impl Schedule {
 
     /// A random schedule of faults that this machine can inject. Some of them overlap.
     #[must_use]
-    pub fn random(seed: u64, store: StoreKind, duration_ms: u64, can: &dyn Fn(Need) -> bool) -> Self {
+    pub fn random(
+        seed: u64,
+        store: StoreKind,
+        duration_ms: u64,
+        can: &dyn Fn(FaultRequirement) -> bool,
+    ) -> Self {
         let mut random = Rng::with_seed(seed);
-        let modes = [Commits::Sync, Commits::Strict, Commits::Quorum, Commits::Async];
-        let commits = random.choice(modes).unwrap_or(Commits::Sync);
+        let modes = [CommitMode::Sync, CommitMode::Strict, CommitMode::Quorum, CommitMode::Async];
+        let commits = random.choice(modes).unwrap_or(CommitMode::Sync);
         let failsafe = random.u8(..4) == 0;
         // Use only some kinds of fault in each run, so that these occur more often.
-        let all: Vec<(Fault, &[On])> =
+        let all: Vec<(Fault, &[FaultTarget])> =
             faults().into_iter().filter(|(fault, _)| fault.needs().is_none_or(can)).collect();
         let chosen: Vec<_> = all.iter().filter(|_| random.u8(..10) < 7).collect();
         let chosen = if chosen.is_empty() { all.iter().collect() } else { chosen };
@@ -112,9 +119,9 @@ impl Schedule {
         let mut at = CALM_MS;
         while at < duration_ms {
             let Some((fault, on)) = random.choice(&chosen) else { break };
-            let on = random.choice(*on).copied().unwrap_or(On::Leader);
+            let on = random.choice(*on).copied().unwrap_or(FaultTarget::Leader);
             let for_ms = 500 + random.u64(..14_000);
-            strikes.push(Strike { at_ms: at, for_ms, on, fault: *fault });
+            strikes.push(ScheduledFault { at_ms: at, for_ms, on, fault: *fault });
             // Sometimes the next fault starts before this one ends, or shortly after.
             at += match random.u8(..4) {
                 0 => random.u64(..for_ms),
@@ -139,13 +146,13 @@ impl Schedule {
 
     /// What the machine must have for these faults.
     #[must_use]
-    pub fn needs(&self) -> std::collections::BTreeSet<Need> {
+    pub fn needs(&self) -> std::collections::BTreeSet<FaultRequirement> {
         self.strikes.iter().filter_map(|strike| strike.fault.needs()).collect()
     }
 
     /// True if a fault needs this.
     #[must_use]
-    pub fn wants(&self, need: Need) -> bool {
+    pub fn wants(&self, need: FaultRequirement) -> bool {
         self.needs().contains(&need)
     }
 }
@@ -158,32 +165,33 @@ fn ttl(store: StoreKind) -> u64 {
 }
 
 /// Every fault that a random schedule may contain, with its possible targets.
-fn faults() -> Vec<(Fault, &'static [On])> {
+fn faults() -> Vec<(Fault, &'static [FaultTarget])> {
     use Fault::{Freeze, HostDies, Kill, Operator, PowerCut, Starved, Store};
-    const NODE: &[On] = &[On::Leader, On::Leader, On::Replica, On::OtherReplica];
-    const LEADER: &[On] = &[On::Leader];
-    const REPLICA: &[On] = &[On::Replica, On::OtherReplica];
-    const STORE: &[On] = &[On::Store];
+    const NODE: &[FaultTarget] =
+        &[FaultTarget::Leader, FaultTarget::Leader, FaultTarget::Replica, FaultTarget::OtherReplica];
+    const LEADER: &[FaultTarget] = &[FaultTarget::Leader];
+    const REPLICA: &[FaultTarget] = &[FaultTarget::Replica, FaultTarget::OtherReplica];
+    const STORE: &[FaultTarget] = &[FaultTarget::Store];
     let part = |partition| Fault::Partition(partition);
     vec![
-        (Kill(Part::Daemon), NODE),
-        (Kill(Part::Fencer), NODE),
-        (Kill(Part::DaemonAndFencer), NODE),
-        (Kill(Part::Postmaster), NODE),
-        (Kill(Part::Backend), LEADER),
-        (Kill(Part::Walsender), LEADER),
-        (Kill(Part::Walreceiver), REPLICA),
-        (Kill(Part::StoreMember), STORE),
-        (Freeze(Part::Daemon), NODE),
-        (Freeze(Part::Lease), NODE),
-        (Freeze(Part::Fencer), NODE),
-        (Freeze(Part::Postmaster), NODE),
-        (Freeze(Part::Walsender), LEADER),
-        (Freeze(Part::Walreceiver), REPLICA),
-        (Freeze(Part::StoreMember), STORE),
+        (Kill(NodeProcess::Daemon), NODE),
+        (Kill(NodeProcess::Fencer), NODE),
+        (Kill(NodeProcess::DaemonAndFencer), NODE),
+        (Kill(NodeProcess::Postmaster), NODE),
+        (Kill(NodeProcess::Backend), LEADER),
+        (Kill(NodeProcess::Walsender), LEADER),
+        (Kill(NodeProcess::Walreceiver), REPLICA),
+        (Kill(NodeProcess::StoreMember), STORE),
+        (Freeze(NodeProcess::Daemon), NODE),
+        (Freeze(NodeProcess::Lease), NODE),
+        (Freeze(NodeProcess::Fencer), NODE),
+        (Freeze(NodeProcess::Postmaster), NODE),
+        (Freeze(NodeProcess::Walsender), LEADER),
+        (Freeze(NodeProcess::Walreceiver), REPLICA),
+        (Freeze(NodeProcess::StoreMember), STORE),
         (HostDies, NODE),
         (PowerCut, NODE),
-        (HostDies, &[On::All]),
+        (HostDies, &[FaultTarget::All]),
         (part(Partition::Isolate), NODE),
         (part(Partition::Everything), LEADER),
         (part(Partition::Halves), NODE),
@@ -196,21 +204,21 @@ fn faults() -> Vec<(Fault, &'static [On])> {
         (part(Partition::ClientsOnly), LEADER),
         (part(Partition::PeersOnly), NODE),
         (Fault::PacketsLost(20), NODE),
-        (Store(Loss::Leader), STORE),
-        (Store(Loss::LeaderFrozen), STORE),
-        (Store(Loss::Quorum), STORE),
-        (Store(Loss::Silence), STORE),
-        (Store(Loss::LeaderKey), STORE),
-        (Store(Loss::LeaderLease), STORE),
-        (Store(Loss::Space), STORE),
+        (Store(StoreFault::Leader), STORE),
+        (Store(StoreFault::LeaderFrozen), STORE),
+        (Store(StoreFault::Quorum), STORE),
+        (Store(StoreFault::Silence), STORE),
+        (Store(StoreFault::LeaderKey), STORE),
+        (Store(StoreFault::LeaderLease), STORE),
+        (Store(StoreFault::Space), STORE),
         (Starved(20), NODE),
-        (Operator(Act::PromoteAndRemake), REPLICA),
-        (Operator(Act::StopPostgres), NODE),
-        (Operator(Act::RestartStorm), NODE),
-        (Operator(Act::Switchover), LEADER),
-        (Operator(Act::Switchover), LEADER),
-        (Operator(Act::RollingRestart), &[On::Leader]),
-        (Operator(Act::Reinitialize), REPLICA),
+        (Operator(OperatorAction::PromoteAndRemake), REPLICA),
+        (Operator(OperatorAction::StopPostgres), NODE),
+        (Operator(OperatorAction::RestartStorm), NODE),
+        (Operator(OperatorAction::Switchover), LEADER),
+        (Operator(OperatorAction::Switchover), LEADER),
+        (Operator(OperatorAction::RollingRestart), &[FaultTarget::Leader]),
+        (Operator(OperatorAction::Reinitialize), REPLICA),
     ]
 }
 
@@ -228,10 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn chance_uses_only_what_the_machine_can_do() {
+    fn random_schedules_use_only_faults_that_the_machine_supports() {
         for seed in 0..50 {
-            let plan = Schedule::random(seed, StoreKind::Raft, 600_000, &|need| need == Need::Namespaces);
-            assert!(!plan.wants(Need::Etcd) && !plan.strikes.is_empty(), "{plan:?}");
+            let plan = Schedule::random(seed, StoreKind::Raft, 600_000, &|need| {
+                need == FaultRequirement::Namespaces
+            });
+            assert!(!plan.wants(FaultRequirement::Etcd) && !plan.strikes.is_empty(), "{plan:?}");
         }
     }
 }

@@ -11,8 +11,8 @@ use fastrand::Rng;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::cluster::sql::Session;
-use crate::workload::history::{Line, Outcome, Pen, attempt};
+use crate::cluster::sql::SqlSession;
+use crate::workload::history::{AttemptOutcome, ClientConnection, HistoryWriter, attempt};
 
 /// Creates the table.
 pub const TABLE: &str = "create table if not exists lists (key bigint primary key, vals text not null)";
@@ -25,7 +25,7 @@ const LONG: i64 = 24;
 
 /// One step of a transaction.
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum TransactionStep {
     Read(i64),
     Append(i64, i64),
 }
@@ -36,66 +36,76 @@ pub async fn transact(
     servers: Vec<SocketAddr>,
     pace: Duration,
     mut random: Rng,
-    (pen, next): (Pen, Arc<AtomicI64>),
+    (history_writer, next): (HistoryWriter, Arc<AtomicI64>),
     stop: watch::Receiver<bool>,
 ) {
-    let mut line = Line::new(servers);
+    let mut line = ClientConnection::new(servers);
     // After an unknown result the client gets a new number, as in Jepsen: its old transaction may
     // still be open.
     let mut process = u64::from(process);
     while !*stop.borrow() {
         let steps = steps(&mut random, &next);
         let done = match line.session().await {
-            Some(session) => once(process, &steps, session, &pen).await,
-            None => Some(Outcome::Failed),
+            Some(session) => once(process, &steps, session, &history_writer).await,
+            None => Some(AttemptOutcome::Failed),
         };
-        if done != Some(Outcome::Ok) {
+        if done != Some(AttemptOutcome::Ok) {
             line.drop_session();
             line.next();
         }
-        if done == Some(Outcome::Unknown) {
+        if done == Some(AttemptOutcome::Unknown) {
             process += 1000;
         }
         tokio::time::sleep(pace).await;
     }
 }
 
-fn steps(random: &mut Rng, next: &AtomicI64) -> Vec<Step> {
-    let mut steps: Vec<Step> = (0..random.u8(1..=3))
+fn steps(random: &mut Rng, next: &AtomicI64) -> Vec<TransactionStep> {
+    let mut steps: Vec<TransactionStep> = (0..random.u8(1..=3))
         .map(|_| {
             let value = next.load(Ordering::Relaxed);
             let key = value / (LONG * 6) * 6 + random.i64(0..HOT);
             if random.bool() {
-                Step::Read(key)
+                TransactionStep::Read(key)
             } else {
-                Step::Append(key, next.fetch_add(1, Ordering::Relaxed))
+                TransactionStep::Append(key, next.fetch_add(1, Ordering::Relaxed))
             }
         })
         .collect();
     // Every transaction writes, so that its commit waits for standbys and a replica refuses it.
     let value = next.fetch_add(1, Ordering::Relaxed);
     let key = value / (LONG * 6) * 6 + random.i64(0..HOT);
-    steps.push(Step::Append(key, value));
+    steps.push(TransactionStep::Append(key, value));
     steps
 }
 
 /// Runs one transaction and records its start and end. `None` if it could not begin.
-async fn once(process: u64, steps: &[Step], session: &Session, pen: &Pen) -> Option<Outcome> {
+async fn once(
+    process: u64,
+    steps: &[TransactionStep],
+    session: &SqlSession,
+    history_writer: &HistoryWriter,
+) -> Option<AttemptOutcome> {
     let (outcome, rows) = attempt(
         session,
         "begin isolation level repeatable read; set local lock_timeout = '500ms'; select pg_is_in_recovery()",
         LIMIT,
     )
     .await;
-    if outcome != Outcome::Ok || rows.into_iter().flatten().next().as_deref() != Some("f") {
+    if outcome != AttemptOutcome::Ok || rows.into_iter().flatten().next().as_deref() != Some("f") {
         return None;
     }
-    record(pen, "invoke", process, &steps.iter().map(|step| written(*step, None)).collect::<Vec<_>>());
+    record(
+        history_writer,
+        "invoke",
+        process,
+        &steps.iter().map(|step| written(*step, None)).collect::<Vec<_>>(),
+    );
     let mut done = Vec::new();
     for step in steps {
         let sql = match step {
-            Step::Read(key) => format!("select vals from lists where key = {key}"),
-            Step::Append(key, value) => format!(
+            TransactionStep::Read(key) => format!("select vals from lists where key = {key}"),
+            TransactionStep::Append(key, value) => format!(
                 "insert into lists values ({key}, '{value}') on conflict (key) do update set vals = lists.vals || ',{value}'"
             ),
         };
@@ -107,25 +117,25 @@ async fn once(process: u64, steps: &[Step], session: &Session, pen: &Pen) -> Opt
             Err(_) => {
                 let _rolled_back = session.rows("rollback", LIMIT).await;
                 let steps: Vec<Value> = steps.iter().map(|step| written(*step, None)).collect();
-                record(pen, "fail", process, &steps);
-                return Some(Outcome::Failed);
+                record(history_writer, "fail", process, &steps);
+                return Some(AttemptOutcome::Failed);
             }
         }
     }
     let (outcome, _) = attempt(session, "commit", LIMIT).await;
     let (word, steps) = match outcome {
-        Outcome::Ok => ("ok", done),
-        Outcome::Failed => ("fail", steps.iter().map(|step| written(*step, None)).collect()),
-        Outcome::Unknown => ("info", steps.iter().map(|step| written(*step, None)).collect()),
+        AttemptOutcome::Ok => ("ok", done),
+        AttemptOutcome::Failed => ("fail", steps.iter().map(|step| written(*step, None)).collect()),
+        AttemptOutcome::Unknown => ("info", steps.iter().map(|step| written(*step, None)).collect()),
     };
-    record(pen, word, process, &steps);
+    record(history_writer, word, process, &steps);
     Some(outcome)
 }
 
-fn written(step: Step, read: Option<String>) -> Value {
+fn written(step: TransactionStep, read: Option<String>) -> Value {
     match step {
-        Step::Append(key, value) => json!(["append", key, value]),
-        Step::Read(key) => {
+        TransactionStep::Append(key, value) => json!(["append", key, value]),
+        TransactionStep::Read(key) => {
             let values = read.map(|text| {
                 text.split(',').filter_map(|value| value.parse::<i64>().ok()).collect::<Vec<_>>()
             });
@@ -134,8 +144,8 @@ fn written(step: Step, read: Option<String>) -> Value {
     }
 }
 
-fn record(pen: &Pen, word: &str, process: u64, steps: &[Value]) {
-    let time = pen.now() * 1000;
+fn record(history_writer: &HistoryWriter, word: &str, process: u64, steps: &[Value]) {
+    let time = history_writer.now() * 1000;
     let line = json!({"type": word, "process": process, "time": time, "value": steps}).to_string();
-    pen.open().transactions.push(line);
+    history_writer.open().transactions.push(line);
 }

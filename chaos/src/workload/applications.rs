@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_postgres::types::Type;
 
-use crate::cluster::node::Node;
-use crate::cluster::sql::Session;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 
 /// Time limit of one statement. It is longer than any pause of a proxy.
@@ -24,7 +24,7 @@ const PACE: Duration = Duration::from_millis(10);
 
 /// What one application does again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Habit {
+pub enum ApplicationKind {
     /// One statement.
     Insert,
     /// One statement with a parameter, which is parsed first.
@@ -37,7 +37,7 @@ pub enum Habit {
     Reconnect,
 }
 
-impl Habit {
+impl ApplicationKind {
     /// All of them.
     pub const ALL: [Self; 5] =
         [Self::Insert, Self::Parameter, Self::Transaction, Self::LongTransaction, Self::Reconnect];
@@ -45,7 +45,7 @@ impl Habit {
 
 /// What all applications have seen.
 #[derive(Debug, Default)]
-struct Log {
+struct ApplicationLog {
     next: AtomicI64,
     acked: Mutex<BTreeSet<i64>>,
     count: AtomicU64,
@@ -53,7 +53,7 @@ struct Log {
     longest: Mutex<Duration>,
 }
 
-impl Log {
+impl ApplicationLog {
     /// Notes how long one piece of work took.
     fn took(&self, time: Duration) {
         let mut longest = lock(&self.longest);
@@ -63,7 +63,7 @@ impl Log {
 
 /// The result.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Experience {
+pub struct ApplicationReport {
     /// The rows whose commit was confirmed.
     pub acked: BTreeSet<i64>,
     /// The errors, with the application that got them.
@@ -75,7 +75,7 @@ pub struct Experience {
 /// Applications that write all the time.
 #[derive(Debug)]
 pub struct Applications {
-    log: Arc<Log>,
+    log: Arc<ApplicationLog>,
     running: JoinSet<()>,
     stop: watch::Sender<bool>,
 }
@@ -85,12 +85,12 @@ impl Applications {
     ///
     /// # Errors
     /// If the leader refuses the table, or nothing is written within a minute.
-    pub async fn start(leader: &Node, servers: &[SocketAddr], each: usize) -> anyhow::Result<Self> {
+    pub async fn start(leader: &ClusterNode, servers: &[SocketAddr], each: usize) -> anyhow::Result<Self> {
         leader.sql("drop table if exists orders; create table orders (id bigint primary key)").await?;
         let mut applications =
             Self { log: Arc::default(), running: JoinSet::new(), stop: watch::channel(false).0 };
         for server in servers {
-            for habit in std::iter::repeat_n(Habit::ALL, each).flatten() {
+            for habit in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
                 let (log, stop) = (Arc::clone(&applications.log), applications.stop.subscribe());
                 applications.running.spawn(live(*server, habit, log, stop));
             }
@@ -115,10 +115,10 @@ impl Applications {
     }
 
     /// Stops all applications and returns what they have seen.
-    pub async fn end(mut self) -> Experience {
+    pub async fn end(mut self) -> ApplicationReport {
         self.stop.send_replace(true);
         while self.running.join_next().await.is_some() {}
-        Experience {
+        ApplicationReport {
             acked: std::mem::take(&mut *lock(&self.log.acked)),
             failed: std::mem::take(&mut *lock(&self.log.failed)),
             longest: *lock(&self.log.longest),
@@ -130,7 +130,12 @@ fn lock<T>(value: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn live(server: SocketAddr, habit: Habit, log: Arc<Log>, stop: watch::Receiver<bool>) {
+async fn live(
+    server: SocketAddr,
+    habit: ApplicationKind,
+    log: Arc<ApplicationLog>,
+    stop: watch::Receiver<bool>,
+) {
     let mut session = None;
     while !*stop.borrow() {
         let began = Moment::now();
@@ -153,31 +158,31 @@ async fn live(server: SocketAddr, habit: Habit, log: Arc<Log>, stop: watch::Rece
 /// Does one piece of work and returns the new rows.
 async fn work(
     server: SocketAddr,
-    habit: Habit,
-    log: &Log,
-    session: &mut Option<Session>,
+    habit: ApplicationKind,
+    log: &ApplicationLog,
+    session: &mut Option<SqlSession>,
 ) -> anyhow::Result<Vec<i64>> {
     let open = match session.take() {
         Some(open) => open,
-        None => Session::open(server, STATEMENT).await?,
+        None => SqlSession::open(server, STATEMENT).await?,
     };
     let id = log.next.fetch_add(2, Ordering::SeqCst);
     let insert = |id: i64| format!("insert into orders values ({id})");
     let rows = match habit {
-        Habit::Insert | Habit::Reconnect => {
+        ApplicationKind::Insert | ApplicationKind::Reconnect => {
             open.rows(&insert(id), STATEMENT).await?;
             vec![id]
         }
-        Habit::Parameter => {
+        ApplicationKind::Parameter => {
             let parameters = [(&id as &(dyn tokio_postgres::types::ToSql + Sync), Type::INT8)];
             let inserted = open.client.query_typed("insert into orders values ($1)", &parameters);
             tokio::time::timeout(STATEMENT, inserted).await??;
             vec![id]
         }
-        Habit::Transaction | Habit::LongTransaction => {
+        ApplicationKind::Transaction | ApplicationKind::LongTransaction => {
             open.rows("begin", STATEMENT).await?;
             open.rows(&insert(id), STATEMENT).await?;
-            if habit == Habit::LongTransaction {
+            if habit == ApplicationKind::LongTransaction {
                 open.rows("select pg_sleep(0.1)", STATEMENT).await?;
             }
             open.rows(&insert(id + 1), STATEMENT).await?;
@@ -185,6 +190,6 @@ async fn work(
             vec![id, id + 1]
         }
     };
-    *session = Some(open).filter(|_| habit != Habit::Reconnect);
+    *session = Some(open).filter(|_| habit != ApplicationKind::Reconnect);
     Ok(rows)
 }

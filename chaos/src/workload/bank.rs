@@ -7,7 +7,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::sync::watch;
 
-use crate::workload::history::{Balance, Line, Outcome, Pen, attempt};
+use crate::workload::history::{AttemptOutcome, Balance, ClientConnection, HistoryWriter, attempt};
 
 /// Number of accounts.
 pub const ACCOUNTS: u64 = 8;
@@ -30,10 +30,10 @@ pub async fn transfer(
     servers: Vec<SocketAddr>,
     pace: Duration,
     mut random: Rng,
-    pen: Pen,
+    history_writer: HistoryWriter,
     stop: watch::Receiver<bool>,
 ) {
-    let mut line = Line::new(servers);
+    let mut line = ClientConnection::new(servers);
     while !*stop.borrow() {
         let (from, to, amount) = (random.u64(1..=ACCOUNTS), random.u64(1..=ACCOUNTS), random.u8(1..=20));
         // Both updates are in one transaction. If the balance is too low, the transaction fails.
@@ -43,10 +43,10 @@ pub async fn transfer(
         );
         if let Some(session) = line.session().await {
             let (outcome, _) = attempt(session, &sql, LIMIT).await;
-            if let Some(count) = pen.open().transfers.get_mut(outcome as usize) {
+            if let Some(count) = history_writer.open().transfers.get_mut(outcome as usize) {
                 *count += 1;
             }
-            if outcome != Outcome::Ok {
+            if outcome != AttemptOutcome::Ok {
                 line.drop_session();
                 line.next();
             }
@@ -58,8 +58,14 @@ pub async fn transfer(
 }
 
 /// Reads the balances on one node until `stop` is true.
-pub async fn count(node: u8, server: SocketAddr, pace: Duration, pen: Pen, stop: watch::Receiver<bool>) {
-    let mut line = Line::new(vec![server]);
+pub async fn count(
+    node: u8,
+    server: SocketAddr,
+    pace: Duration,
+    history_writer: HistoryWriter,
+    stop: watch::Receiver<bool>,
+) {
+    let mut line = ClientConnection::new(vec![server]);
     while !*stop.borrow() {
         let sql = "select sum(balance), min(balance) from accounts";
         let rows = match line.session().await {
@@ -70,8 +76,8 @@ pub async fn count(node: u8, server: SocketAddr, pace: Duration, pen: Pen, stop:
         let cell = |n: usize| row.get(n).and_then(|text| text.parse().ok());
         match (cell(0), cell(1)) {
             (Some(sum), Some(least)) => {
-                let at = pen.now();
-                pen.open().balances.push(Balance { node, at, sum, least });
+                let at = history_writer.now();
+                history_writer.open().balances.push(Balance { node, at, sum, least });
             }
             _ => line.drop_session(),
         }

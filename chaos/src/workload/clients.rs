@@ -10,8 +10,8 @@ use fastrand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::node::Node;
-use crate::workload::history::{Insert, Journal, Outcome, Pen};
+use crate::cluster::node::ClusterNode;
+use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 use crate::workload::insert::Inserter;
 use crate::workload::{append, bank, insert, reader, register};
 
@@ -22,8 +22,8 @@ const PINNED: u16 = 100;
 
 /// The running clients.
 #[derive(Debug)]
-pub struct Crowd {
-    pen: Pen,
+pub struct RunningClients {
+    history_writer: HistoryWriter,
     clients: JoinSet<()>,
     stop: watch::Sender<bool>,
 }
@@ -32,20 +32,25 @@ pub struct Crowd {
 ///
 /// # Errors
 /// If the node refuses.
-pub async fn tables(leader: &Node) -> anyhow::Result<()> {
+pub async fn tables(leader: &ClusterNode) -> anyhow::Result<()> {
     for sql in [insert::TABLE, append::TABLE, &bank::table(), &register::table()] {
         leader.sql(sql).await?;
     }
     Ok(())
 }
 
-impl Crowd {
+impl RunningClients {
     /// Starts all clients. `routed` is the write address of HAProxy, `nodes` are those of the
     /// nodes.
     #[must_use]
-    pub fn start(routed: Option<SocketAddr>, nodes: &[SocketAddr], seed: u64, pen: &Pen) -> Self {
+    pub fn start(
+        routed: Option<SocketAddr>,
+        nodes: &[SocketAddr],
+        seed: u64,
+        history_writer: &HistoryWriter,
+    ) -> Self {
         let (stop, _) = watch::channel(false);
-        let mut crowd = Self { pen: pen.clone(), clients: JoinSet::new(), stop };
+        let mut crowd = Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
         let next = Arc::new(AtomicI64::new(1));
         let door = |n: usize| match (routed, n % 2) {
             (Some(door), 0) => vec![door],
@@ -58,52 +63,52 @@ impl Crowd {
             crowd.insert(PINNED + index, vec![*server], PROBE, &next);
             let node = u8::try_from(index).unwrap_or(u8::MAX);
             let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(reader::read(node, *server, PROBE * 2, pen.clone(), watch));
+            crowd.clients.spawn(reader::read(node, *server, PROBE * 2, history_writer.clone(), watch));
             let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(bank::count(node, *server, PROBE * 5, pen.clone(), watch));
+            crowd.clients.spawn(bank::count(node, *server, PROBE * 5, history_writer.clone(), watch));
         }
         let (values, cells) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
         let mut random = Rng::with_seed(seed);
         for client in 0..3u16 {
             let servers = door(usize::from(client));
             let (pace, watch) = (Duration::from_millis(40), crowd.stop.subscribe());
-            let pair = (pen.clone(), Arc::clone(&values));
+            let pair = (history_writer.clone(), Arc::clone(&values));
             crowd.clients.spawn(append::transact(client, servers.clone(), pace, random.fork(), pair, watch));
             let watch = crowd.stop.subscribe();
-            let pair = (pen.clone(), Arc::clone(&cells));
+            let pair = (history_writer.clone(), Arc::clone(&cells));
             crowd.clients.spawn(register::change(servers.clone(), pace, random.fork(), pair, watch));
             let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(bank::transfer(servers, pace, random.fork(), pen.clone(), watch));
+            crowd.clients.spawn(bank::transfer(servers, pace, random.fork(), history_writer.clone(), watch));
         }
         crowd
     }
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {
-        let (next, pen) = (Arc::clone(next), self.pen.clone());
-        let inserter = Inserter { client, servers, pace, next, pen };
+        let (next, history_writer) = (Arc::clone(next), self.history_writer.clone());
+        let inserter = Inserter { client, servers, pace, next, history_writer };
         self.clients.spawn(inserter.run(self.stop.subscribe()));
     }
 
     /// Number of acknowledged inserts, and when the last one was acknowledged.
     #[must_use]
     pub fn acked(&self) -> (usize, Option<u64>) {
-        let journal = self.pen.open();
-        let acked = || journal.inserts.iter().filter(|insert| insert.outcome == Outcome::Ok);
+        let journal = self.history_writer.open();
+        let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
         (acked().count(), acked().next_back().map(|insert| insert.when.to))
     }
 
     /// When the last insert of this client was acknowledged.
     #[must_use]
     pub fn newest_of(&self, client: u16) -> Option<u64> {
-        let journal = self.pen.open();
-        let own = |insert: &&Insert| insert.client == client && insert.outcome == Outcome::Ok;
+        let journal = self.history_writer.open();
+        let own = |insert: &&Insert| insert.client == client && insert.outcome == AttemptOutcome::Ok;
         journal.inserts.iter().rfind(own).map(|insert| insert.when.to)
     }
 
     /// Stops all clients and returns their records.
-    pub async fn stop(mut self) -> Journal {
+    pub async fn stop(mut self) -> ClientHistory {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
-        std::mem::take(&mut *self.pen.open())
+        std::mem::take(&mut *self.history_writer.open())
     }
 }

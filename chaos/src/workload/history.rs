@@ -8,12 +8,12 @@ use std::time::Duration;
 use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::sql::Session;
+use crate::cluster::sql::SqlSession;
 
 /// What a client knows about one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+pub enum AttemptOutcome {
     /// Acknowledged without a warning.
     Ok,
     /// The server refused it.
@@ -43,7 +43,7 @@ pub struct Insert {
     /// When it was sent and answered.
     pub when: Span,
     /// The result.
-    pub outcome: Outcome,
+    pub outcome: AttemptOutcome,
     /// The server's timeline just before the commit. 0 without an answer.
     pub timeline: u32,
     /// The server's WAL position just before the commit. 0 without an answer.
@@ -52,7 +52,7 @@ pub struct Insert {
 
 /// One compare-and-set of one row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct CompareAndSet {
     /// The row.
     pub row: u8,
     /// The expected old value.
@@ -64,7 +64,7 @@ pub struct Change {
     /// When it was sent and answered.
     pub when: Span,
     /// The result.
-    pub outcome: Outcome,
+    pub outcome: AttemptOutcome,
 }
 
 /// One read of the balances of all accounts.
@@ -82,7 +82,7 @@ pub struct Balance {
 
 /// One read of the rows on a long-lived connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct RowsRead {
     /// The node.
     pub node: u8,
     /// The number of the connection. Positions are compared only within one connection.
@@ -99,29 +99,29 @@ pub struct Look {
 
 /// Everything that the clients recorded.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Journal {
+pub struct ClientHistory {
     /// Inserted rows.
     pub inserts: Vec<Insert>,
     /// Compare-and-set changes.
-    pub changes: Vec<Change>,
+    pub changes: Vec<CompareAndSet>,
     /// Number of transfers: acknowledged, failed, unknown.
     pub transfers: [u64; 3],
     /// Reads of the accounts.
     pub balances: Vec<Balance>,
     /// Reads of the rows.
-    pub looks: Vec<Look>,
+    pub looks: Vec<RowsRead>,
     /// Transactions on lists. One line of JSON per start or end, in the format of Elle and Jepsen.
     pub transactions: Vec<String>,
 }
 
 /// The shared journal of all clients, and the clock of the run.
 #[derive(Debug, Clone)]
-pub struct Pen {
+pub struct HistoryWriter {
     start: Moment,
-    journal: Arc<Mutex<Journal>>,
+    journal: Arc<Mutex<ClientHistory>>,
 }
 
-impl Pen {
+impl HistoryWriter {
     /// An empty journal for a run that began at `start`.
     #[must_use]
     pub fn new(start: Moment) -> Self {
@@ -141,13 +141,13 @@ impl Pen {
     }
 
     /// Locks and returns the journal.
-    pub fn open(&self) -> MutexGuard<'_, Journal> {
+    pub fn open(&self) -> MutexGuard<'_, ClientHistory> {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Runs one statement. Returns its result, and the rows if it was acknowledged.
-pub async fn attempt(session: &Session, sql: &str, limit: Duration) -> (Outcome, Vec<Vec<String>>) {
+pub async fn attempt(session: &SqlSession, sql: &str, limit: Duration) -> (AttemptOutcome, Vec<Vec<String>>) {
     let _of_before = session.take_warning();
     let answer = tokio::time::timeout(limit, session.client.simple_query(sql)).await;
     match answer {
@@ -159,10 +159,12 @@ pub async fn attempt(session: &Session, sql: &str, limit: Duration) -> (Outcome,
                 _ => None,
             });
             let rows = rows.collect();
-            (if session.take_warning() { Outcome::Unknown } else { Outcome::Ok }, rows)
+            (if session.take_warning() { AttemptOutcome::Unknown } else { AttemptOutcome::Ok }, rows)
         }
-        Ok(Err(error)) => (if is_refusal(&error) { Outcome::Failed } else { Outcome::Unknown }, Vec::new()),
-        Err(_) => (Outcome::Unknown, Vec::new()),
+        Ok(Err(error)) => {
+            (if is_refusal(&error) { AttemptOutcome::Failed } else { AttemptOutcome::Unknown }, Vec::new())
+        }
+        Err(_) => (AttemptOutcome::Unknown, Vec::new()),
     }
 }
 
@@ -193,10 +195,10 @@ pub fn lsn(text: &str) -> u64 {
 
 /// A client's connection. It moves on to the next server if one fails.
 #[derive(Debug)]
-pub struct Line {
+pub struct ClientConnection {
     servers: Vec<SocketAddr>,
     at: usize,
-    open: Option<Session>,
+    open: Option<SqlSession>,
     /// Number of connections so far.
     pub sessions: u32,
 }
@@ -204,7 +206,7 @@ pub struct Line {
 /// Timeout of a connection attempt. A frozen server accepts connections but does not answer.
 const CONNECT: Duration = Duration::from_millis(500);
 
-impl Line {
+impl ClientConnection {
     /// A connection to one of these servers at a time.
     #[must_use]
     pub fn new(servers: Vec<SocketAddr>) -> Self {
@@ -218,9 +220,9 @@ impl Line {
     }
 
     /// The open connection, or a new one. `None` if the server refuses.
-    pub async fn session(&mut self) -> Option<&Session> {
+    pub async fn session(&mut self) -> Option<&SqlSession> {
         if self.open.is_none() {
-            self.open = Session::open(self.server()?, CONNECT).await.ok();
+            self.open = SqlSession::open(self.server()?, CONNECT).await.ok();
             self.sessions += u32::from(self.open.is_some());
         }
         self.open.as_ref()

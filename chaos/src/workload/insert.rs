@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::workload::history::{Insert, Line, Outcome, Pen, Span, attempt, lsn, node_at};
+use crate::workload::history::{
+    AttemptOutcome, ClientConnection, HistoryWriter, Insert, Span, attempt, lsn, node_at,
+};
 
 /// Creates the table.
 pub const TABLE: &str = "create table if not exists writes (id bigint primary key, client int)";
@@ -27,13 +29,13 @@ pub struct Inserter {
     /// The next id, shared by all clients.
     pub next: Arc<AtomicI64>,
     /// The journal.
-    pub pen: Pen,
+    pub history_writer: HistoryWriter,
 }
 
 impl Inserter {
     /// Inserts rows until `stop` is true.
     pub async fn run(self, stop: watch::Receiver<bool>) {
-        let mut line = Line::new(self.servers.clone());
+        let mut line = ClientConnection::new(self.servers.clone());
         while !*stop.borrow() {
             let began = dcs::Moment::now();
             let acked = self.once(&mut line).await;
@@ -46,7 +48,7 @@ impl Inserter {
         }
     }
 
-    async fn once(&self, line: &mut Line) -> bool {
+    async fn once(&self, line: &mut ClientConnection) -> bool {
         let pinned = line.server().and_then(|server| node_at(server.ip()));
         let client = self.client;
         let Some(session) = line.session().await else { return false };
@@ -55,17 +57,17 @@ impl Inserter {
             "insert into writes values ({id}, {client}) returning inet_server_addr(), \
              ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int, pg_current_wal_insert_lsn()"
         );
-        let from = self.pen.now();
+        let from = self.history_writer.now();
         let (outcome, rows) = attempt(session, &sql, LIMIT).await;
-        let when = Span { from, to: self.pen.now() };
+        let when = Span { from, to: self.history_writer.now() };
         let row = rows.into_iter().next().unwrap_or_default();
         let cell = |n: usize| row.get(n).map(String::as_str).unwrap_or_default();
         let node = cell(0).parse().ok().and_then(node_at).or(pinned);
         let (timeline, lsn) = (cell(1).parse().unwrap_or_default(), lsn(cell(2)));
-        self.pen.open().inserts.push(Insert { id, client, node, when, outcome, timeline, lsn });
-        if outcome == Outcome::Unknown {
+        self.history_writer.open().inserts.push(Insert { id, client, node, when, outcome, timeline, lsn });
+        if outcome == AttemptOutcome::Unknown {
             line.drop_session();
         }
-        outcome == Outcome::Ok
+        outcome == AttemptOutcome::Ok
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_postgres::Statement;
 
-use crate::cluster::sql::Session;
+use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 
 pub mod append;
@@ -38,7 +38,7 @@ const ENOUGH: usize = 30;
 
 /// What a client knows about one insert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum InsertOutcome {
     /// The server acknowledged the commit.
     Ok,
     /// The server refused; the row cannot exist.
@@ -49,7 +49,7 @@ pub enum Outcome {
 
 /// One insert.
 #[derive(Debug, Clone, Copy)]
-pub struct Record {
+pub struct InsertRecord {
     /// The row's id, never used twice.
     pub id: i64,
     /// The server that it was sent to.
@@ -59,12 +59,12 @@ pub struct Record {
     /// When the answer arrived or the timeout ended.
     pub answered: Moment,
     /// The result.
-    pub outcome: Outcome,
+    pub outcome: InsertOutcome,
 }
 
 /// The result of comparing the clients' records with the rows.
 #[derive(Debug, Clone)]
-pub struct Verdict {
+pub struct WorkloadVerdict {
     /// Inserts sent.
     pub sent: usize,
     /// Inserts acknowledged.
@@ -80,15 +80,15 @@ pub struct Verdict {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct InsertLog {
     next: AtomicI64,
-    records: Mutex<Vec<Record>>,
+    records: Mutex<Vec<InsertRecord>>,
 }
 
 /// Running clients. They stop when this is dropped.
 #[derive(Debug)]
 pub struct Workload {
-    shared: Arc<Shared>,
+    shared: Arc<InsertLog>,
     clients: JoinSet<()>,
     stop: watch::Sender<bool>,
 }
@@ -101,7 +101,7 @@ impl Workload {
     pub async fn start(servers: &[SocketAddr], pause: Duration) -> anyhow::Result<Self> {
         let table = until(Duration::from_secs(60), "a server that takes a table", async || {
             for server in servers {
-                let Ok(session) = Session::open(*server, CONNECT).await else { continue };
+                let Ok(session) = SqlSession::open(*server, CONNECT).await else { continue };
                 let made = session.rows("create table if not exists writes (id bigint primary key)", INSERT);
                 if made.await.is_ok() {
                     return Ok(Some(()));
@@ -133,7 +133,7 @@ impl Workload {
 
     /// Adds a client. A client with a single server detects a second primary.
     pub fn add_client(&mut self, servers: &[SocketAddr], pause: Duration) {
-        let client = Client {
+        let client = WorkloadClient {
             shared: Arc::clone(&self.shared),
             servers: servers.iter().map(|server| (*server, None)).collect(),
             pause,
@@ -151,13 +151,13 @@ impl Workload {
     #[must_use]
     pub fn last_ack(&self) -> Option<Moment> {
         let records = records(&self.shared);
-        records.iter().rev().find(|record| record.outcome == Outcome::Ok).map(|record| record.answered)
+        records.iter().rev().find(|record| record.outcome == InsertOutcome::Ok).map(|record| record.answered)
     }
 
     /// Number of acknowledged inserts that were sent after `moment`.
     #[must_use]
     pub fn acked_since(&self, moment: Moment) -> usize {
-        let is_new = |record: &&Record| record.outcome == Outcome::Ok && record.sent > moment;
+        let is_new = |record: &&InsertRecord| record.outcome == InsertOutcome::Ok && record.sent > moment;
         records(&self.shared).iter().filter(is_new).count()
     }
 
@@ -177,14 +177,15 @@ impl Workload {
     pub async fn wait_acks_after(&self, since: Moment, limit: Duration) -> anyhow::Result<()> {
         until(limit, "acknowledged writes", async || {
             let records = records(&self.shared);
-            let acked = records.iter().filter(|record| record.outcome == Outcome::Ok && record.sent > since);
+            let acked =
+                records.iter().filter(|record| record.outcome == InsertOutcome::Ok && record.sent > since);
             Ok((acked.count() >= ENOUGH).then_some(()))
         })
         .await
     }
 
     /// Stops the clients and returns what they recorded.
-    pub async fn stop(mut self) -> Vec<Record> {
+    pub async fn stop(mut self) -> Vec<InsertRecord> {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
         records(&self.shared).clone()
@@ -194,34 +195,41 @@ impl Workload {
     ///
     /// # Errors
     /// If the rows cannot be read.
-    pub async fn verdict(self, server: SocketAddr) -> anyhow::Result<Verdict> {
+    pub async fn verdict(self, server: SocketAddr) -> anyhow::Result<WorkloadVerdict> {
         let records = self.stop().await;
         let limit = Duration::from_secs(30);
-        let rows = Session::open(server, limit).await?.rows("select id from writes", limit).await?;
+        let rows = SqlSession::open(server, limit).await?.rows("select id from writes", limit).await?;
         let ids: Result<BTreeSet<i64>, _> = rows.iter().flatten().map(|id| id.parse()).collect();
         Ok(judge(&records, &ids.context("read the ids of the rows")?))
     }
 
     fn acks(&self) -> Vec<Moment> {
         let records = records(&self.shared);
-        records.iter().filter(|record| record.outcome == Outcome::Ok).map(|record| record.answered).collect()
+        records
+            .iter()
+            .filter(|record| record.outcome == InsertOutcome::Ok)
+            .map(|record| record.answered)
+            .collect()
     }
 }
 
-fn records(shared: &Shared) -> MutexGuard<'_, Vec<Record>> {
+fn records(shared: &InsertLog) -> MutexGuard<'_, Vec<InsertRecord>> {
     shared.records.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Compares the clients' records with the rows that exist.
 #[must_use]
-pub fn judge(records: &[Record], present: &BTreeSet<i64>) -> Verdict {
-    let ids = |outcome: Outcome| -> BTreeSet<i64> {
+pub fn judge(records: &[InsertRecord], present: &BTreeSet<i64>) -> WorkloadVerdict {
+    let ids = |outcome: InsertOutcome| -> BTreeSet<i64> {
         records.iter().filter(|record| record.outcome == outcome).map(|record| record.id).collect()
     };
-    let (acked, unknown) = (ids(Outcome::Ok), ids(Outcome::Unknown));
-    let acks: Vec<Moment> =
-        records.iter().filter(|record| record.outcome == Outcome::Ok).map(|record| record.answered).collect();
-    Verdict {
+    let (acked, unknown) = (ids(InsertOutcome::Ok), ids(InsertOutcome::Unknown));
+    let acks: Vec<Moment> = records
+        .iter()
+        .filter(|record| record.outcome == InsertOutcome::Ok)
+        .map(|record| record.answered)
+        .collect();
+    WorkloadVerdict {
         sent: records.len(),
         acked: acked.len(),
         unknown: unknown.len(),
@@ -237,13 +245,13 @@ fn longest_gap(moments: &[Moment], since: Moment) -> Duration {
 }
 
 /// One client, with its servers and their open connections.
-struct Client {
-    shared: Arc<Shared>,
-    servers: Vec<(SocketAddr, Option<(Session, Statement)>)>,
+struct WorkloadClient {
+    shared: Arc<InsertLog>,
+    servers: Vec<(SocketAddr, Option<(SqlSession, Statement)>)>,
     pause: Duration,
 }
 
-impl Client {
+impl WorkloadClient {
     async fn run(mut self, stop: watch::Receiver<bool>) {
         let mut refused = 0;
         let mut at = 0;
@@ -270,7 +278,11 @@ impl Client {
 }
 
 /// Tries one insert on one server. Returns true if it was acknowledged. Closes a broken connection.
-async fn write(shared: &Shared, server: SocketAddr, session: &mut Option<(Session, Statement)>) -> bool {
+async fn write(
+    shared: &InsertLog,
+    server: SocketAddr,
+    session: &mut Option<(SqlSession, Statement)>,
+) -> bool {
     if session.is_none() {
         *session = connect(server).await;
     }
@@ -280,20 +292,20 @@ async fn write(shared: &Shared, server: SocketAddr, session: &mut Option<(Sessio
     let answer = tokio::time::timeout(INSERT, open.client.execute(insert, &[&id])).await;
     let answered = Moment::now();
     let outcome = match &answer {
-        Ok(Ok(_)) if open.take_warning() => Outcome::Unknown,
-        Ok(Ok(_)) => Outcome::Ok,
-        Ok(Err(err)) if is_refusal(err) => Outcome::Failed,
-        Ok(Err(_)) | Err(_) => Outcome::Unknown,
+        Ok(Ok(_)) if open.take_warning() => InsertOutcome::Unknown,
+        Ok(Ok(_)) => InsertOutcome::Ok,
+        Ok(Err(err)) if is_refusal(err) => InsertOutcome::Failed,
+        Ok(Err(_)) | Err(_) => InsertOutcome::Unknown,
     };
-    records(shared).push(Record { id, server, sent, answered, outcome });
-    if outcome != Outcome::Ok && !is_read_only(&answer) {
+    records(shared).push(InsertRecord { id, server, sent, answered, outcome });
+    if outcome != InsertOutcome::Ok && !is_read_only(&answer) {
         *session = None;
     }
-    outcome == Outcome::Ok
+    outcome == InsertOutcome::Ok
 }
 
-async fn connect(server: SocketAddr) -> Option<(Session, Statement)> {
-    let session = Session::open(server, CONNECT).await.ok()?;
+async fn connect(server: SocketAddr) -> Option<(SqlSession, Statement)> {
+    let session = SqlSession::open(server, CONNECT).await.ok()?;
     let insert = session.client.prepare("insert into writes values ($1)");
     let insert = tokio::time::timeout(CONNECT, insert).await.ok()?.ok()?;
     Some((session, insert))
@@ -313,19 +325,19 @@ fn is_read_only<T, E>(answer: &Result<Result<T, tokio_postgres::Error>, E>) -> b
 mod tests {
     use super::*;
 
-    fn record(id: i64, at: u64, outcome: Outcome) -> Record {
+    fn record(id: i64, at: u64, outcome: InsertOutcome) -> InsertRecord {
         let server = SocketAddr::from(([127, 0, 0, 1], 1));
-        Record { id, server, sent: Moment(at), answered: Moment(at + 1), outcome }
+        InsertRecord { id, server, sent: Moment(at), answered: Moment(at + 1), outcome }
     }
 
     #[test]
     fn the_verdict_finds_lost_and_phantom_rows() {
         let records = [
-            record(1, 0, Outcome::Ok),
-            record(2, 10, Outcome::Ok),
-            record(3, 20, Outcome::Failed),
-            record(4, 30, Outcome::Unknown),
-            record(5, 90, Outcome::Ok),
+            record(1, 0, InsertOutcome::Ok),
+            record(2, 10, InsertOutcome::Ok),
+            record(3, 20, InsertOutcome::Failed),
+            record(4, 30, InsertOutcome::Unknown),
+            record(5, 90, InsertOutcome::Ok),
         ];
         let honest = judge(&records, &BTreeSet::from([1, 2, 4, 5]));
         assert!(honest.lost.is_empty() && honest.phantom.is_empty());

@@ -6,14 +6,20 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::workload::history::{Line, Look, Pen, lsn};
+use crate::workload::history::{ClientConnection, HistoryWriter, RowsRead, lsn};
 
 /// Timeout of one query.
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// Reads until `stop` is true.
-pub async fn read(node: u8, server: SocketAddr, pace: Duration, pen: Pen, stop: watch::Receiver<bool>) {
-    let mut line = Line::new(vec![server]);
+pub async fn read(
+    node: u8,
+    server: SocketAddr,
+    pace: Duration,
+    history_writer: HistoryWriter,
+    stop: watch::Receiver<bool>,
+) {
+    let mut line = ClientConnection::new(vec![server]);
     let sql = "select pg_is_in_recovery(), \
                case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end, \
                (select string_agg(id::text, ',') from (select id from writes order by id desc limit 20) newest)";
@@ -26,9 +32,9 @@ pub async fn read(node: u8, server: SocketAddr, pace: Duration, pen: Pen, stop: 
             Some(row) => {
                 let cell = |n: usize| row.get(n).map(String::as_str).unwrap_or_default();
                 let seen = cell(2).split(',').filter_map(|id| id.parse().ok()).collect();
-                let (session, at) = (line.sessions, pen.now());
+                let (session, at) = (line.sessions, history_writer.now());
                 let (recovery, lsn) = (cell(0) == "t", lsn(cell(1)));
-                pen.open().looks.push(Look { node, session, at, seen, recovery, lsn });
+                history_writer.open().looks.push(RowsRead { node, session, at, seen, recovery, lsn });
             }
             None => line.drop_session(),
         }

@@ -9,7 +9,9 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::sync::watch;
 
-use crate::workload::history::{Change, Line, Outcome, Pen, Span, attempt, node_at};
+use crate::workload::history::{
+    AttemptOutcome, ClientConnection, CompareAndSet, HistoryWriter, Span, attempt, node_at,
+};
 
 /// Number of rows.
 pub const ROWS: u8 = 4;
@@ -31,13 +33,13 @@ pub async fn change(
     servers: Vec<SocketAddr>,
     pace: Duration,
     mut random: Rng,
-    (pen, next): (Pen, Arc<AtomicI64>),
+    (history_writer, next): (HistoryWriter, Arc<AtomicI64>),
     stop: watch::Receiver<bool>,
 ) {
-    let mut line = Line::new(servers);
+    let mut line = ClientConnection::new(servers);
     while !*stop.borrow() {
         let row = random.u8(..ROWS);
-        if !once(row, &mut line, &pen, &next).await {
+        if !once(row, &mut line, &history_writer, &next).await {
             line.drop_session();
             line.next();
         }
@@ -46,7 +48,12 @@ pub async fn change(
 }
 
 /// Tries one change. Returns false if the client should use another server.
-async fn once(row: u8, line: &mut Line, pen: &Pen, next: &AtomicI64) -> bool {
+async fn once(
+    row: u8,
+    line: &mut ClientConnection,
+    history_writer: &HistoryWriter,
+    next: &AtomicI64,
+) -> bool {
     let pinned = line.server().and_then(|server| node_at(server.ip()));
     let Some(session) = line.session().await else { return false };
     let read = session.rows(&format!("select v from registers where id = {row}"), LIMIT).await;
@@ -55,13 +62,14 @@ async fn once(row: u8, line: &mut Line, pen: &Pen, next: &AtomicI64) -> bool {
     let new = next.fetch_add(1, Ordering::Relaxed);
     let sql =
         format!("update registers set v = {new} where id = {row} and v = {old} returning inet_server_addr()");
-    let from = pen.now();
+    let from = history_writer.now();
     let (outcome, rows) = attempt(session, &sql, LIMIT).await;
-    let when = Span { from, to: pen.now() };
+    let when = Span { from, to: history_writer.now() };
     // No row was updated, because its value had changed meanwhile.
-    let outcome = if outcome == Outcome::Ok && rows.is_empty() { Outcome::Failed } else { outcome };
+    let outcome =
+        if outcome == AttemptOutcome::Ok && rows.is_empty() { AttemptOutcome::Failed } else { outcome };
     let node =
         rows.into_iter().flatten().next().and_then(|address| node_at(address.parse().ok()?)).or(pinned);
-    pen.open().changes.push(Change { row, old, new, node, when, outcome });
-    outcome != Outcome::Unknown
+    history_writer.open().changes.push(CompareAndSet { row, old, new, node, when, outcome });
+    outcome != AttemptOutcome::Unknown
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::cluster::wait::until;
-use crate::workload::{Outcome, Record, Workload};
+use crate::workload::{InsertOutcome, InsertRecord, Workload};
 
 /// Time limit of a recovery.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ const PACE: Duration = Duration::from_millis(10);
 
 /// Whether commits wait for a standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Commits {
+pub enum CommitSafety {
     /// Commits wait for any one standby. Then no single failure may lose a row.
     Wait,
     /// Commits do not wait.
@@ -29,15 +29,15 @@ pub enum Commits {
 ///
 /// # Errors
 /// If there is no leader, or the setting does not take effect in time.
-pub async fn under_writes(cluster: &Cluster, commits: Commits) -> anyhow::Result<Workload> {
+pub async fn under_writes(cluster: &Cluster, commits: CommitSafety) -> anyhow::Result<Workload> {
     let (leader, _) = cluster.roles().await?;
     leader.sql("drop table if exists writes").await?;
-    let names = if commits == Commits::Wait { json!("ANY 1 (*)") } else { Value::Null };
+    let names = if commits == CommitSafety::Wait { json!("ANY 1 (*)") } else { Value::Null };
     let parameters = json!({"synchronous_standby_names": names});
     cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await?;
     let wanted = until(PATIENCE, "the wanted way of committing", async || {
         let sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
-        Ok(((leader.cell(sql).await? != "0") == (commits == Commits::Wait)).then_some(()))
+        Ok(((leader.cell(sql).await? != "0") == (commits == CommitSafety::Wait)).then_some(()))
     });
     cluster.explain(wanted.await)?;
     let workload = Workload::start(&cluster.servers(), PACE).await?;
@@ -64,8 +64,9 @@ pub async fn nothing_is_lost(cluster: &Cluster, workload: Workload) -> anyhow::R
 ///
 /// # Errors
 /// If the server changed more often, or there were too few writes.
-pub fn one_writer(records: &[Record]) -> anyhow::Result<()> {
-    let mut acked: Vec<&Record> = records.iter().filter(|record| record.outcome == Outcome::Ok).collect();
+pub fn one_writer(records: &[InsertRecord]) -> anyhow::Result<()> {
+    let mut acked: Vec<&InsertRecord> =
+        records.iter().filter(|record| record.outcome == InsertOutcome::Ok).collect();
     acked.sort_by_key(|record| record.sent);
     let pairs = acked.iter().zip(acked.iter().skip(1));
     let changes: Vec<_> = pairs.filter(|(one, next)| one.server != next.server).collect();

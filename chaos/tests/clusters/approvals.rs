@@ -3,23 +3,23 @@
 //! The tests share one cluster.
 use std::time::Duration;
 
-use api::client::{Client, ClientSettings};
-use chaos::{Cluster, Node, Shared, Spec, until};
+use api::client::{ClientSettings, RestClient};
+use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use config::Secret;
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const SCOPE: &str = "demo";
 
-pub type Login = (&'static str, &'static str);
-pub const ALICE: Login = ("alice", "alice's password");
-pub const BOB: Login = ("bob", "bob's password");
-const ROBOT: Login = ("robot", "the robot's password");
-const EVE: Login = ("eve", "eve's password");
+pub type ApproverLogin = (&'static str, &'static str);
+pub const ALICE: ApproverLogin = ("alice", "alice's password");
+pub const BOB: ApproverLogin = ("bob", "bob's password");
+const ROBOT: ApproverLogin = ("robot", "the robot's password");
+const EVE: ApproverLogin = ("eve", "eve's password");
 
 /// The users' section of a node's configuration.
 pub fn users() -> Value {
-    let user = |login: Login, role: &str, automation: bool| {
+    let user = |login: ApproverLogin, role: &str, automation: bool| {
         let hash = api::identity::hash(login.1).unwrap().to_string();
         json!({"password": hash, "role": role, "automation": automation})
     };
@@ -31,31 +31,37 @@ pub fn users() -> Value {
     }}})
 }
 
-static CLUSTER: Shared = Shared::new(|| Spec::tested(3).local(&users()));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::tested(3).local(&users()));
 
 /// Sends a request as one of the users.
-pub async fn call(node: &Node, login: Login, method: &str, path: &str, body: &Value) -> (u16, String) {
+pub async fn call(
+    node: &ClusterNode,
+    login: ApproverLogin,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> (u16, String) {
     let authentication = Some((login.0.to_owned(), Secret::new(login.1.to_owned())));
-    let client = Client::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
+    let client = RestClient::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
     let body = (method != "GET").then_some(body);
     let url = format!("http://{}{path}", node.rest);
     let answer = client.ask(method, &url, body, PATIENCE).await.unwrap();
     (answer.code, answer.text())
 }
 
-async fn ask(node: &Node, login: Login, act: &str, reason: &str) -> (u16, String) {
+async fn ask(node: &ClusterNode, login: ApproverLogin, act: &str, reason: &str) -> (u16, String) {
     call(node, login, "POST", "/approvals", &json!({"act": act, "reason": reason})).await
 }
 
 /// Creates a request and returns it in the form that an approval needs.
-pub async fn waiting(node: &Node, login: Login, act: &str) -> Value {
+pub async fn waiting(node: &ClusterNode, login: ApproverLogin, act: &str) -> Value {
     let (code, text) = ask(node, login, act, "a test").await;
     assert_eq!(code, 202, "{text}");
     let told: Value = serde_json::from_str(&text).unwrap();
     json!({"ticket": told["ticket"], "act": told["act"], "place": told["place"], "object": told["object"]})
 }
 
-pub async fn agree(node: &Node, login: Login, request: &Value) -> (u16, String) {
+pub async fn agree(node: &ClusterNode, login: ApproverLogin, request: &Value) -> (u16, String) {
     call(node, login, "POST", "/approvals/agree", request).await
 }
 
@@ -68,12 +74,12 @@ async fn protect(cluster: &Cluster) {
     cluster.patch_config(&json!({"matriarch": {"deletion_protection": true}})).await.unwrap();
 }
 
-async fn reinitialize(node: &Node) -> (u16, String) {
+async fn reinitialize(node: &ClusterNode) -> (u16, String) {
     let answer = node.send("POST", "/reinitialize", &json!({})).await.unwrap();
     (answer.status, answer.body)
 }
 
-async fn wait_protected(cluster: &Cluster, node: &Node) {
+async fn wait_protected(cluster: &Cluster, node: &ClusterNode) {
     protect(cluster).await;
     let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(node.data()).unwrap());
     let before = inode();
@@ -86,7 +92,7 @@ async fn wait_protected(cluster: &Cluster, node: &Node) {
 
 /// Checks that a reinitialization is refused because of the protection. A busy node may first give
 /// another reason.
-async fn stays_protected(cluster: &Cluster, node: &Node) {
+async fn stays_protected(cluster: &Cluster, node: &ClusterNode) {
     let said = until(PATIENCE, "a refusal", async || {
         let (code, text) = reinitialize(node).await;
         assert_ne!(code, 200, "{text}");
@@ -96,7 +102,7 @@ async fn stays_protected(cluster: &Cluster, node: &Node) {
 }
 
 #[tokio::test]
-async fn two_people_switch_protection_off_and_nobody_else_does() {
+async fn only_two_people_together_switch_protection_off() {
     let mut cluster = CLUSTER.lend().await.unwrap();
     // The test ends with protection on, and only two people can switch it off. So no other test can
     // use this cluster.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, Program, Spec, until};
+use chaos::{Cluster, HaProgram, Spec, until};
 use serde_json::json;
 
-use crate::methods::{as_operator, shared};
+use crate::custom_methods::{as_operator, shared};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -13,8 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// never replace it. PostgreSQL reads its last file from the archive again during a promotion, and
 /// would fail on every standby.
 #[tokio::test]
-async fn a_torn_file_in_the_archive_keeps_nobody_from_the_lead() {
-    let cluster = Cluster::in_slot(Spec::new(Program::tested(), 2)).await.unwrap();
+async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
     let archive = shared(&cluster, "archive");
     let place = archive.display();
     let parameters = json!({
@@ -49,8 +49,8 @@ async fn a_torn_file_in_the_archive_keeps_nobody_from_the_lead() {
 /// if the command refuses to replace an existing file. A query that blocks replay does not block
 /// the promotion.
 #[tokio::test]
-async fn what_an_old_leader_had_not_archived_reaches_the_archive() {
-    let cluster = Cluster::in_slot(Spec::new(Program::tested(), 2)).await.unwrap();
+async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     let parameters = json!({
@@ -103,7 +103,7 @@ async fn what_an_old_leader_had_not_archived_reaches_the_archive() {
 /// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
 #[tokio::test]
 async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
-    let cluster = Cluster::in_slot(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     let parameters = json!({

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::packages::{self, Need};
+use chaos::cluster::packages::{self, RequiredProgram};
 use chaos::cluster::user::RunAs;
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -21,7 +21,7 @@ async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
 
 /// A cluster of two nodes that archives into a directory from its first start.
 async fn with_backups() -> (Cluster, PathBuf) {
-    packages::get("pgbackrest", Need::Pgbackrest).unwrap();
+    packages::get("pgbackrest", RequiredProgram::Pgbackrest).unwrap();
     let mut cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
     let repository = cluster.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
@@ -36,7 +36,7 @@ async fn with_backups() -> (Cluster, PathBuf) {
 }
 
 /// Waits until this node shows a backup.
-async fn has_backup(cluster: &Cluster, node: &Node) -> Value {
+async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
     let found = until(PATIENCE, "a first backup", async || {
         let state: Value = node.get("/backups").await?.json();
         Ok(state["backups"].as_array().is_some_and(|all| !all.is_empty()).then_some(state))
@@ -142,7 +142,7 @@ fn move_directory(from: &Path, to: &Path) {
 }
 
 /// Creates a table with 42 orders. Returns a time at which it is there, at least a second ago.
-async fn with_orders(leader: &Node) -> String {
+async fn with_orders(leader: &ClusterNode) -> String {
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
     let before = leader.cell(NOW).await.unwrap();
     leader.sql("select pg_sleep(1.1)").await.unwrap();

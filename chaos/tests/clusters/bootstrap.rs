@@ -8,15 +8,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD, merge};
-use chaos::{Cluster, Node, Program, Shared, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
-use crate::standins::wrap;
+use crate::fake_programs::wrap;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Uses the `initdb` options and `pg_hba` lines that `matriarch --generate-config` writes.
-static CLUSTER: Shared = Shared::new(|| {
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
     let file = generated();
     let Value::Array(mut initdb) = file["bootstrap"]["initdb"].clone() else { panic!("no options: {file}") };
     initdb.push(json!({"locale": "C"}));
@@ -84,10 +84,10 @@ async fn one_node_initialises_and_the_others_clone_it() {
 /// A normal start logs no warning about an unreachable store. It logs a warning about the store's
 /// version at most once, however many connections it opens.
 #[tokio::test]
-async fn a_start_says_nothing_twice() {
+async fn a_start_logs_no_line_twice() {
     let cluster = CLUSTER.lend().await.unwrap();
     // One node may have to wait for a slow store.
-    let unread = |node: &Node| node.whole_log().contains("nothing was ever read from it");
+    let unread = |node: &ClusterNode| node.whole_log().contains("nothing was ever read from it");
     assert!(cluster.nodes.iter().filter(|node| unread(node)).count() <= 1, "{}", cluster.report());
     for node in &cluster.nodes {
         let log = node.whole_log();
@@ -236,7 +236,7 @@ async fn password_files_are_private() {
 #[allow(clippy::disallowed_methods, reason = "people replace a disk")]
 async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     // Use etcd, because the store must keep running while all nodes are down.
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let empty = replicas[0];
     leader.sql("create table kept as select 7 as it").await.unwrap();

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use chaos::{Shared, Spec, until};
+use chaos::{SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-static CLUSTER: Shared = Shared::new(|| {
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
     Spec::tested(3)
         .local(&json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}}))
 });
@@ -111,7 +111,7 @@ async fn a_restart_keeps_to_its_conditions() {
 /// The cluster refuses a value that Postgres cannot parse. A server with an invalid configuration
 /// is not stopped, because it could not start again.
 #[tokio::test]
-async fn a_mistake_costs_no_server() {
+async fn a_wrong_setting_stops_no_server() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let wrong = json!({"postgresql": {"parameters": {"shared_buffers": "12XB"}}});

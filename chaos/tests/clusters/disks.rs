@@ -11,7 +11,7 @@ const LONG: Duration = Duration::from_secs(90);
 /// The disk of the primary is full. Another node takes over, and HAProxy sees the change at once
 /// (F107).
 #[tokio::test]
-async fn writes_go_where_there_is_room() {
+async fn a_leader_with_a_full_disk_hands_over() {
     if let Err(why) = disk::works() {
         return println!("not tried on this machine: {why:#}");
     }

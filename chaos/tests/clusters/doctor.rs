@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::{Ended, end_of};
+use chaos::cluster::process::{ProgramOutput, end_of};
 use chaos::cluster::user::RunAs;
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -20,14 +20,14 @@ const OF_DAEMON: [&str; 7] =
     [".matriarch-new", ".approvals", ".audit", ".decisions", ".known", ".promise", ".secret"];
 
 /// Runs the doctor as the user of the node.
-async fn doctor(program: &Path, node: &Node) -> Ended {
+async fn doctor(program: &Path, node: &ClusterNode) -> ProgramOutput {
     let mut command = Command::new(program);
     command.arg("doctor").arg(node.file()).current_dir("/tmp");
     RunAs::choose().unwrap().apply(&mut command);
     end_of(command, PATIENCE).await.unwrap()
 }
 
-fn names(node: &Node) -> BTreeSet<String> {
+fn names(node: &ClusterNode) -> BTreeSet<String> {
     let entries = node.dir.read_dir().unwrap().map(|entry| entry.unwrap().file_name());
     let entries = entries.map(|name| name.to_string_lossy().into_owned());
     entries.filter(|name| !OF_DAEMON.iter().any(|end| name.ends_with(end))).collect()
@@ -35,7 +35,7 @@ fn names(node: &Node) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn a_running_node_has_no_problems() {
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
     let node = &cluster.nodes[0];
     let before = names(node);
     let said = doctor(&cluster.binary("matriarch"), node).await;
@@ -61,7 +61,7 @@ async fn finds(cluster: &Cluster, settings: &Value, undo: &Value, words: &str) {
 
 #[tokio::test]
 async fn each_fault_of_a_host_has_its_line() {
-    let cluster = Cluster::in_slot(Spec::new(Program::Matriarch, 1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 1)).await.unwrap();
     let (node, matriarch) = (&cluster.nodes[0], cluster.binary("matriarch"));
     let good = doctor(&matriarch, node).await;
     assert_eq!(good.code, Some(0), "{}{}", good.out, good.err);
@@ -98,7 +98,7 @@ async fn each_fault_of_a_host_has_its_line() {
 #[tokio::test]
 async fn a_silent_member_and_a_failing_archive_are_reported() {
     let archive = |command: &str| json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 2).dcs(&archive("false"))).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2).dcs(&archive("false"))).await.unwrap();
     let matriarch = cluster.binary("matriarch");
     let (leader, others) = cluster.roles().await.unwrap();
     let says = async |words: &str| {

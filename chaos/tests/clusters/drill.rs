@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::{self, Ended};
+use chaos::cluster::process::{self, ProgramOutput};
 use chaos::cluster::setup;
-use chaos::cluster::test_slot::Slot;
+use chaos::cluster::test_slot::TestSlot;
 use chaos::drill::operator::Operator;
 use chaos::{Cluster, Spec, until};
 use dcs::Moment;
@@ -14,9 +14,9 @@ use serde_json::json;
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Runs the drill with a built-in fault. Returns its result and its transcript.
-async fn played(plant: Option<&str>) -> (Ended, String) {
+async fn played(plant: Option<&str>) -> (ProgramOutput, String) {
     let tools = setup::tools().await.unwrap();
-    let _slot = Slot::wait().await.unwrap();
+    let _slot = TestSlot::wait().await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("transcript");
     let mut command = Command::new(&tools.chaos);
@@ -36,7 +36,7 @@ async fn noticed(plant: &str, reason: &str) {
 }
 
 #[tokio::test]
-async fn gitlabs_night_ends_well() {
+async fn the_gitlab_drill_loses_no_data() {
     let (ended, written) = played(None).await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert_eq!(ended.out, written, "the file is what was printed");

@@ -8,15 +8,15 @@ use std::time::{Duration, SystemTime};
 use chaos::cluster::embedded::{leading_member, store_members};
 use chaos::cluster::spec::{STORE_PASSWORD, store_address};
 use chaos::cluster::user::RunAs;
-use chaos::workload::verified::{Commits, nothing_is_lost, under_writes};
-use chaos::{Cluster, Node, Program, Shared, Spec, until};
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use dcs::Moment;
 use serde_json::{Value, json};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-static CLUSTER: Shared = Shared::new(|| Spec::embedded(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
 
 /// Three nodes form a cluster without another store, and matriarchctl works as with etcd.
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn three_nodes_keep_their_store_themselves() {
 #[tokio::test]
 async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
     let cluster = CLUSTER.lend().await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let killed = Moment::now();
     leader.kill();
@@ -71,7 +71,7 @@ async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
 #[tokio::test]
 async fn a_switchover_loses_nothing() {
     let cluster = CLUSTER.lend().await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let candidate = replicas[0];
     let body = json!({"leader": leader.name, "candidate": candidate.name});
@@ -91,7 +91,7 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
         cluster.switch_over(leader, &body).await.unwrap();
         cluster.wait_healthy(PATIENCE).await.unwrap();
     }
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let victim = &cluster.nodes[leading];
     assert_ne!(victim.name, leader.name);
@@ -130,8 +130,8 @@ async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
         |members: Vec<Value>| members.iter().map(|row| row["Identity"].to_string()).collect::<Vec<_>>();
     let members = identities(store_members(&cluster).await.unwrap());
 
-    cluster.nodes.iter().for_each(Node::kill);
-    cluster.nodes.iter().try_for_each(Node::start).unwrap();
+    cluster.nodes.iter().for_each(ClusterNode::kill);
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
     assert_eq!(leader.cell(system).await.unwrap(), identity);
     assert_eq!(leader.cell("select count(*) from kept").await.unwrap(), "1000");
@@ -141,7 +141,7 @@ async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
 /// Without a quorum there is no leader, and the remaining node logs which members are missing. The
 /// cluster recovers when they return.
 #[tokio::test]
-async fn without_a_quorum_nobody_leads_and_who_is_missing_is_said() {
+async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     replicas.iter().for_each(|replica| replica.kill());
@@ -190,7 +190,7 @@ async fn a_voter_that_is_away_is_told() {
         Ok((noted && listed.err.contains("2 of 3 voters are needed")).then_some(()))
     });
     cluster.explain(told.await).unwrap();
-    let logged = |node: &Node| node.whole_log().contains("has been silent for more than a minute");
+    let logged = |node: &ClusterNode| node.whole_log().contains("has been silent for more than a minute");
     let written = until(PATIENCE, "the silent member in a log", async || {
         Ok(cluster.nodes.iter().any(logged).then_some(()))
     });
@@ -265,7 +265,8 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
         "postgresql": {"listen": "127.0.0.1:0"},
         "raft": {"data_dir": dir.join("raft"), "self_addr": addresses[2], "partner_addrs": addresses, "password": STORE_PASSWORD},
     });
-    let witness = Node::prepare(&tree, Program::Matriarch, cluster.binary("matriarch"), dir, &user).unwrap();
+    let witness =
+        ClusterNode::prepare(&tree, HaProgram::Matriarch, cluster.binary("matriarch"), dir, &user).unwrap();
     witness.start_with(&["witness".to_owned(), witness.file().display().to_string()], &[]).unwrap();
     cluster.nodes.iter_mut().try_for_each(|node| node.start()).unwrap();
     let leader = cluster.wait_healthy(PATIENCE).await.unwrap();

@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -16,7 +16,7 @@ use crate::approvals::{ALICE, BOB, call, users, waiting};
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Writes a command that appends each event to a file. While the file `refuse` exists, it fails.
-fn listen(node: &Node) {
+fn listen(node: &ClusterNode) {
     let (script, dir) = (node.dir.join("event.sh"), node.dir.display());
     let body = format!(
         "#!/bin/sh\nif [ -e {dir}/refuse ]; then echo the mail server is down >&2; exit 1; fi\ncat >> {dir}/events\n"
@@ -33,13 +33,13 @@ fn example(program: &str) -> String {
     lines.filter(|line| line.contains(program)).collect()
 }
 
-fn events(node: &Node) -> Vec<Value> {
+fn events(node: &ClusterNode) -> Vec<Value> {
     let text = std::fs::read_to_string(node.dir.join("events")).unwrap_or_default();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Waits for the first event of this kind from a node.
-async fn event(cluster: &Cluster, node: &Node, kind: &str) -> Value {
+async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
     let found =
         until(PATIENCE, kind, async || Ok(events(node).into_iter().find(|event| event["event"] == kind)));
     cluster.explain(found.await).unwrap()

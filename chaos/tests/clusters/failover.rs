@@ -4,29 +4,29 @@
 
 use std::time::Duration;
 
-use chaos::workload::verified::{Commits, nothing_is_lost, under_writes};
-use chaos::{Cluster, Node, Spec, until};
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
-use crate::standins::{dismiss, stand_in};
+use crate::fake_programs::{dismiss, stand_in};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Sets the tag `nofailover` on these nodes and waits until every node knows.
-pub async fn bar(cluster: &Cluster, nodes: &[&Node]) -> anyhow::Result<()> {
+pub async fn bar(cluster: &Cluster, nodes: &[&ClusterNode]) -> anyhow::Result<()> {
     forbid(cluster, nodes, true).await
 }
 
 /// Removes the tag `nofailover` from these nodes.
-pub async fn admit(cluster: &Cluster, nodes: &[&Node]) -> anyhow::Result<()> {
+pub async fn admit(cluster: &Cluster, nodes: &[&ClusterNode]) -> anyhow::Result<()> {
     forbid(cluster, nodes, false).await
 }
 
-async fn forbid(cluster: &Cluster, nodes: &[&Node], barred: bool) -> anyhow::Result<()> {
+async fn forbid(cluster: &Cluster, nodes: &[&ClusterNode], barred: bool) -> anyhow::Result<()> {
     for node in nodes {
         node.edit(&json!({"tags": {"nofailover": barred.then_some(true)}}))?;
         node.signal(Signal::HUP);
@@ -52,7 +52,7 @@ async fn forbid(cluster: &Cluster, nodes: &[&Node], barred: bool) -> anyhow::Res
 #[tokio::test]
 async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_eq!(key.value, leader.name);
@@ -80,7 +80,7 @@ async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
 #[tokio::test]
 async fn a_killed_postmaster_comes_back_in_place() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let before = leader.postmaster().unwrap();
     let old = leader.timeline().await.unwrap();
@@ -133,7 +133,7 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
 #[tokio::test]
 async fn sigterm_on_the_leader_hands_over_at_once() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let asked = Moment::now();
     let status = leader.stop(PATIENCE).await.unwrap();
@@ -243,7 +243,7 @@ async fn a_leader_without_its_store_is_read_only_within_the_ttl() {
 
 /// With `primary_start_timeout: 0` a crash of the primary leads to a failover at once (P226).
 #[tokio::test]
-async fn without_patience_a_crash_of_the_primary_is_a_failover() {
+async fn with_a_start_timeout_of_zero_a_crash_is_a_failover() {
     let spec = Spec::tested(3).dcs(&json!({"primary_start_timeout": 0}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use chaos::cluster::packages;
-use chaos::{Cluster, Node, Spec};
+use chaos::{Cluster, ClusterNode, Spec};
 use serde_json::json;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ fn make(slot: &str) -> String {
 }
 
 /// Requests a switchover and returns the answer.
-async fn switch(from: &Node, to: &Node) -> (u16, String) {
+async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
     let body = json!({"leader": from.name, "candidate": to.name});
     let answer = from.send("POST", "/switchover", &body).await.unwrap();
     (answer.status, answer.body)
@@ -42,7 +42,7 @@ async fn postgres_brings_logical_slots_to_standbys() {
     let spec = Spec { postgres: Some(postgres), ..Spec::matriarch(3).dcs(&dcs) };
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let says = async |node: &Node, sql: &str, wanted: &str| {
+    let says = async |node: &ClusterNode, sql: &str, wanted: &str| {
         cluster.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
     };
     for replica in &replicas {
@@ -53,7 +53,7 @@ async fn postgres_brings_logical_slots_to_standbys() {
     for replica in &replicas {
         says(replica, &kept("own"), "t").await;
     }
-    let others = |node: &Node| {
+    let others = |node: &ClusterNode| {
         let mut names: Vec<String> = cluster.others(node).into_iter().map(|node| node.name.clone()).collect();
         names.sort();
         names.join(",")

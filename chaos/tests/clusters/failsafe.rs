@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use chaos::cluster::store::Keeper;
+use chaos::cluster::store::ClusterStore;
 use chaos::workload::verified::one_writer;
-use chaos::{Cluster, Node, Program, Spec, Workload, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ fn spec() -> Spec {
 /// The same with three etcd members, which can be killed.
 fn on_three_etcd() -> Spec {
     let times = json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true});
-    Spec { etcd: 3, ..Spec::new(Program::Matriarch, 3) }.dcs(&times)
+    Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(&times)
 }
 
 /// Starts a cluster and its clients. Waits until the failsafe key lists every member on every node.
@@ -52,12 +52,12 @@ async fn start(spec: Spec) -> (Cluster, Workload) {
     (cluster, workload)
 }
 
-async fn active(node: &Node) -> bool {
+async fn active(node: &ClusterNode) -> bool {
     let status = node.get("/patroni").await.map(|answer| answer.json());
     status.is_ok_and(|status| status.get("failsafe_mode_is_active") == Some(&Value::Bool(true)))
 }
 
-async fn wait_active(cluster: &Cluster, nodes: &[&Node]) {
+async fn wait_active(cluster: &Cluster, nodes: &[&ClusterNode]) {
     let what = "failsafe mode on every node";
     let all = until(LONG, what, async || {
         for node in nodes {
@@ -71,7 +71,7 @@ async fn wait_active(cluster: &Cluster, nodes: &[&Node]) {
 }
 
 /// Checks until `end` that the node leads and acknowledges writes.
-async fn leads_until(node: &Node, workload: &Workload, end: Moment) {
+async fn leads_until(node: &ClusterNode, workload: &Workload, end: Moment) {
     while Moment::now() < end {
         let asked = Moment::now();
         // If the server is too busy to answer, its state is unknown for a moment. A stopped server
@@ -85,7 +85,7 @@ async fn leads_until(node: &Node, workload: &Workload, end: Moment) {
     }
 }
 
-async fn nothing_lost(workload: Workload, node: &Node) {
+async fn nothing_lost(workload: Workload, node: &ClusterNode) {
     let verdict = workload.verdict(node.postgres).await.unwrap();
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
 }
@@ -93,11 +93,11 @@ async fn nothing_lost(workload: Workload, node: &Node) {
 /// All etcd members are dead for more than twice the `ttl`. Writes continue, and the same node
 /// leads on the same timeline when the store is back (P220, F54, F72).
 #[tokio::test]
-async fn writes_go_on_without_the_store_while_everybody_agrees() {
+async fn writes_go_on_without_the_store_while_all_members_agree() {
     let (cluster, workload) = start(on_three_etcd()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
-    let Keeper::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
+    let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     etcd.signal(Signal::KILL);
     let killed = Moment::now();
     leads_until(leader, &workload, killed + TTL * 5 / 2).await;
@@ -127,11 +127,11 @@ async fn writes_go_on_without_the_store_while_everybody_agrees() {
 /// Writes continue (F72).
 #[tokio::test]
 async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
-    let spec = Spec { etcd: 3, ..Spec::new(Program::Matriarch, 3) };
+    let spec = Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) };
     let (cluster, workload) = start(spec.dcs(&json!({"failsafe_mode": null}))).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
-    let Keeper::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
+    let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     others[0].kill();
     (0..2).for_each(|index| etcd.signal_member(index, Signal::KILL));
     let lost = Moment::now();
@@ -177,7 +177,7 @@ async fn writes_go_on_while_the_store_is_frozen() {
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     others[1].edit(&json!({"tags": {"replicatefrom": others[0].name}})).unwrap();
     assert_eq!(others[1].send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    let of = |node: &Node| format!("from pg_replication_slots where slot_name = '{}'", node.name);
+    let of = |node: &ClusterNode| format!("from pg_replication_slots where slot_name = '{}'", node.name);
     let cascades = until(LONG, "a replica that streams from the other one", async || {
         let (there, here) =
             (format!("select active {}", of(others[1])), format!("select not active {}", of(others[1])));
@@ -289,8 +289,8 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
 /// The leader dies in failsafe mode. Another member takes over only after its promise has ended,
 /// even if its daemon was restarted (F54).
 #[tokio::test]
-async fn whoever_promised_takes_over_when_the_promise_has_ended() {
-    let (cluster, workload) = start(Spec::new(Program::Matriarch, 3).dcs(&spec().dcs)).await;
+async fn a_member_takes_over_when_its_promise_has_ended() {
+    let (cluster, workload) = start(Spec::new(HaProgram::Matriarch, 3).dcs(&spec().dcs)).await;
     let (leader, others) = cluster.roles().await.unwrap();
     cluster.store.freeze().unwrap();
     leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
@@ -318,8 +318,8 @@ async fn whoever_promised_takes_over_when_the_promise_has_ended() {
 async fn a_leader_goes_on_while_patroni_acknowledges() {
     let ttl = Duration::from_secs(20);
     let times = json!({"ttl": ttl.as_secs(), "loop_wait": 1, "retry_timeout": 9, "failsafe_mode": true});
-    let nodes = vec![Program::Matriarch, Program::Patroni];
-    let spec = Spec { nodes, ..Spec::new(Program::Matriarch, 2) }.dcs(&times);
+    let nodes = vec![HaProgram::Matriarch, HaProgram::Patroni];
+    let spec = Spec { nodes, ..Spec::new(HaProgram::Matriarch, 2) }.dcs(&times);
     let cluster = Cluster::in_slot(spec).await.unwrap();
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], LONG).await.unwrap();
@@ -363,13 +363,13 @@ async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
 
 /// Stops two of three etcd members, and checks that the same node leads again on the same timeline.
 async fn lose_quorum(settings: &Value) {
-    let spec = Spec { etcd: 3, ..Spec::new(Program::Matriarch, 3) }.dcs(settings);
+    let spec = Spec { etcd: 3, ..Spec::new(HaProgram::Matriarch, 3) }.dcs(settings);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let before = leader.timeline().await.unwrap();
-    let Keeper::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
+    let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     (0..2).for_each(|index| etcd.signal_member(index, Signal::KILL));
     let lost = Moment::now();
     let stopped = until(LONG, "a read-only standby", async || {
@@ -391,12 +391,13 @@ async fn lose_quorum(settings: &Value) {
 /// A full etcd renews leases but refuses writes. The leader must stay, and every node must log what
 /// to do (F85).
 #[tokio::test]
-async fn a_full_store_demotes_nobody_and_is_complained_about() {
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 3).dcs(&json!({"ttl": 10}))).await.unwrap();
+async fn a_full_store_is_logged_and_causes_no_demotion() {
+    let cluster =
+        Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"ttl": 10}))).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
-    let Keeper::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
+    let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     etcd.alarm_no_space(true).await.unwrap();
     let full = Moment::now();
     let told = until(LONG, "a loud alarm", async || {

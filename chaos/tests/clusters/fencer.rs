@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chaos::workload::Record;
+use chaos::workload::InsertRecord;
 use chaos::workload::verified::one_writer;
-use chaos::{Cluster, Lent, Node, Spec, Workload, until};
+use chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
 use dcs::Moment;
 use nix::sys::ptrace;
 use nix::unistd::Pid;
@@ -13,20 +13,20 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
-use crate::leases::change_ttl;
+use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
 
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
-async fn start() -> (Lent, Workload) {
+async fn start() -> (BorrowedCluster, Workload) {
     let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
 }
 
 /// When the last write to this node was acknowledged.
-pub(crate) fn last_on(records: &[Record], node: &Node) -> Moment {
+pub(crate) fn last_on(records: &[InsertRecord], node: &ClusterNode) -> Moment {
     acked(records)
         .filter(|record| record.server == node.postgres)
         .map(|record| record.answered)
@@ -34,20 +34,20 @@ pub(crate) fn last_on(records: &[Record], node: &Node) -> Moment {
         .unwrap()
 }
 
-fn acked(records: &[Record]) -> impl Iterator<Item = &Record> {
-    records.iter().filter(|record| record.outcome == chaos::workload::Outcome::Ok)
+fn acked(records: &[InsertRecord]) -> impl Iterator<Item = &InsertRecord> {
+    records.iter().filter(|record| record.outcome == chaos::workload::InsertOutcome::Ok)
 }
 
 /// Checks that the old server's last acknowledged write came before the first one of another
 /// server.
-pub(crate) fn ended_before_another_began(records: &[Record], old: &Node) {
+pub(crate) fn ended_before_another_began(records: &[InsertRecord], old: &ClusterNode) {
     let others = acked(records).filter(|record| record.server != old.postgres);
     let first = others.map(|record| record.answered).min().unwrap();
     assert!(last_on(records, old) < first);
 }
 
 /// Waits until another node leads. Does not ask the old leader, because it may be frozen.
-pub(crate) async fn successor<'a>(cluster: &'a Cluster, old: &Node) -> &'a Node {
+pub(crate) async fn successor<'a>(cluster: &'a Cluster, old: &ClusterNode) -> &'a ClusterNode {
     let next = until(LONG, "a successor", async || {
         for node in cluster.others(old) {
             if node.code("/primary").await == 200 {
@@ -60,7 +60,7 @@ pub(crate) async fn successor<'a>(cluster: &'a Cluster, old: &Node) -> &'a Node 
 }
 
 /// Waits until another node leads and takes writes. No process of the old server may be left.
-async fn wait_succeeded<'a>(cluster: &'a Cluster, old: &Node, workload: &Workload) -> &'a Node {
+async fn wait_succeeded<'a>(cluster: &'a Cluster, old: &ClusterNode, workload: &Workload) -> &'a ClusterNode {
     let next = successor(cluster, old).await;
     let left = chaos::cluster::process::working_within(&old.data());
     assert!(left.is_empty(), "{} leads and of {} are left {left:?}", next.name, old.name);
@@ -164,7 +164,7 @@ async fn a_daemon_that_returns_in_time_takes_over() {
 }
 
 /// Waits for a new fencer while the same leader stays. Returns how long it took.
-async fn wait_replaced(cluster: &Cluster, leader: &Node, before: i32) -> Duration {
+async fn wait_replaced(cluster: &Cluster, leader: &ClusterNode, before: i32) -> Duration {
     let (began, postmaster) = (Moment::now(), leader.postmaster());
     let another = until(LONG, "another fencer", async || {
         Ok(leader.fencer().filter(|fencer| *fencer != before).map(|_| Moment::now()))
@@ -178,7 +178,7 @@ async fn wait_replaced(cluster: &Cluster, leader: &Node, before: i32) -> Duratio
 /// A new fencer knows what to guard before it runs, because the daemon has already written it to
 /// the fencer's input. So it works even if the daemon is frozen right after the start.
 #[tokio::test]
-async fn a_new_fencer_guards_without_a_word_of_the_daemon() {
+async fn a_new_fencer_keeps_the_deadline_without_the_daemon() {
     let (cluster, workload) = start().await;
     let leader = cluster.roles().await.unwrap().0;
     let first = leader.fencer().unwrap();
@@ -220,7 +220,7 @@ async fn a_fencer_that_fails_is_replaced() {
 /// A node without a working fencer does not lead. A leader hands over and logs what to install.
 /// When the program is back, the node can lead again.
 #[tokio::test]
-async fn without_a_fencer_nobody_leads() {
+async fn without_a_fencer_no_node_leads() {
     let (cluster, workload) = start().await;
     let old = cluster.roles().await.unwrap().0;
     let (program, aside) = (cluster.binary("matriarch-fencer"), cluster.binary("away"));
@@ -259,7 +259,7 @@ fn put(from: &std::path::Path, to: &std::path::Path) {
 /// In pause Postgres may run without the lease, so the fencer does not kill it. After the pause the
 /// fencer is armed again.
 #[tokio::test]
-async fn in_pause_nobody_is_fenced() {
+async fn in_pause_no_server_is_fenced() {
     let (cluster, workload) = start().await;
     let leader = cluster.roles().await.unwrap().0;
     let postmaster = leader.postmaster();
@@ -291,7 +291,7 @@ async fn in_pause_nobody_is_fenced() {
 }
 
 /// Waits until the node's metrics show the fencer as armed or disarmed.
-pub(crate) async fn wait_armed(cluster: &Cluster, node: &Node, armed: bool) {
+pub(crate) async fn wait_armed(cluster: &Cluster, node: &ClusterNode, armed: bool) {
     let end = if armed { " 1" } else { " 0" };
     let told = until(LONG, "the fencer to be armed, or disarmed", async || {
         let page = node.get("/metrics").await?.body;

@@ -4,15 +4,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::workload::Record;
+use chaos::workload::InsertRecord;
 use chaos::workload::verified::one_writer;
-use chaos::{Cluster, Lent, Node, Program, Spec, Store, Workload, until};
+use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StoreSpec, Workload, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::THREE;
-use crate::leases::change_ttl;
+use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
 /// Until then a node must notice that its server is frozen. It needs one second, and more on a busy
@@ -21,25 +21,25 @@ const SOON: Duration = Duration::from_secs(3);
 
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
-async fn start() -> (Lent, Workload) {
+async fn start() -> (BorrowedCluster, Workload) {
     let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
 }
 
-fn assert_one_writer(records: &[Record]) {
+fn assert_one_writer(records: &[InsertRecord]) {
     one_writer(records).unwrap();
 }
 
 /// True if the node's Postgres is gone or in recovery.
-async fn takes_no_writes(node: &Node) -> bool {
+async fn takes_no_writes(node: &ClusterNode) -> bool {
     match node.cell("select pg_is_in_recovery()").await {
         Ok(answer) => answer == "t",
         Err(_) => node.postmaster().is_none(),
     }
 }
 
-async fn wait_no_writes(cluster: &Cluster, node: &Node, limit: Duration) {
+async fn wait_no_writes(cluster: &Cluster, node: &ClusterNode, limit: Duration) {
     let what = format!("{} to take no writes", node.name);
     let stopped = until(limit, &what, async || Ok(takes_no_writes(node).await.then_some(())));
     cluster.explain(stopped.await).unwrap();
@@ -150,7 +150,7 @@ async fn a_revoked_lease_makes_no_second_primary() {
 }
 
 /// The last time at which the node's `/primary` returned 200, after two seconds without it.
-async fn last_yes(cluster: &Cluster, node: &Node) -> Moment {
+async fn last_yes(cluster: &Cluster, node: &ClusterNode) -> Moment {
     let mut last = Moment::now();
     let silent = until(LONG, "/primary to say no for two seconds", async || {
         let asked = Moment::now();
@@ -320,20 +320,21 @@ fn empty(listing: &[PathBuf]) {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the test plays the operator, in a throw-away cluster")]
-fn put_aside(node: &Node) {
+fn put_aside(node: &ClusterNode) {
     if node.data().exists() {
         std::fs::rename(node.data(), node.dir.join("left")).unwrap();
     }
 }
 
 /// Runs another daemon with changes to a node's file. Returns its exit status and log.
-async fn other(cluster: &Cluster, of: &Node, name: &str, patch: &Value) -> (Option<i32>, String) {
+async fn other(cluster: &Cluster, of: &ClusterNode, name: &str, patch: &Value) -> (Option<i32>, String) {
     let text = std::fs::read_to_string(of.file()).unwrap();
     let mut tree: Value = serde_saphyr::from_str(&text).unwrap();
     chaos::cluster::spec::merge(&mut tree, patch);
     let user = chaos::cluster::user::RunAs::choose().unwrap();
-    let exe = cluster.exe(Program::Matriarch).await.unwrap();
-    let second = Node::prepare(&tree, Program::Matriarch, exe, cluster.dir().join(name), &user).unwrap();
+    let exe = cluster.exe(HaProgram::Matriarch).await.unwrap();
+    let second =
+        ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, cluster.dir().join(name), &user).unwrap();
     second.start().unwrap();
     let end = second.wait_end(LONG).await;
     let end = end.unwrap_or_else(|error| panic!("{error:#}\n{}", second.log()));
@@ -368,7 +369,7 @@ async fn a_second_daemon_is_refused() {
     // The embedded store would refuse a second member first, so these daemons are only clients of
     // it.
     let client = |mut tree: Value| {
-        if Store::tested() == Store::Embedded {
+        if StoreSpec::tested() == StoreSpec::Embedded {
             let partners = [chaos::cluster::spec::store_address(0, cluster.net())];
             tree["raft"] = json!({"self_addr": null, "bind_addr": null, "partner_addrs": partners});
         }
@@ -411,7 +412,7 @@ async fn a_terminated_leader_hands_over() {
 /// The leader's disk hangs, simulated by a pipe in place of a file. The daemon still answers, and
 /// another node takes over (F108).
 #[tokio::test]
-async fn a_hung_disk_makes_somebody_else_lead() {
+async fn a_hung_disk_causes_a_failover() {
     let cluster = Cluster::healthy(Spec::matriarch(3)).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;

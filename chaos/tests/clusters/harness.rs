@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use chaos::fault::{Fault, Field, On, Part, Strike, Struck, cure, strike};
-use chaos::{Cluster, Program, Spec, Workload, until};
+use chaos::fault::{
+    Fault, FaultTarget, FaultedCluster, InjectedFault, NodeProcess, ScheduledFault, cure, strike,
+};
+use chaos::{Cluster, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -13,7 +15,7 @@ const LONG: Duration = Duration::from_secs(120);
 /// At the end it must leave no processes, files or shared memory.
 #[tokio::test]
 async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
-    let cluster = Cluster::healthy(Spec::new(Program::Patroni, 3).with_haproxy()).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Patroni, 3).with_haproxy()).await.unwrap();
     let dir = cluster.dir().to_path_buf();
     let leader = cluster.roles().await.unwrap().0;
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
@@ -62,7 +64,7 @@ async fn a_living_server_keeps_its_shared_memory() {
     for segment in chaos::cluster::shared_memory::of(&node.dir) {
         std::fs::File::open(segment).unwrap().set_modified(ago(90)).unwrap();
     }
-    chaos::cluster::shared_memory::Made::in_cluster(cluster.dir(), ago(100)).remove_unused();
+    chaos::cluster::shared_memory::SegmentFilter::in_cluster(cluster.dir(), ago(100)).remove_unused();
     node.sql("select 1").await.unwrap();
 }
 
@@ -74,13 +76,13 @@ async fn a_daemon_can_be_killed_whose_thread_is_held() {
     let strikes = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let field = Field::new(cluster);
+            let field = FaultedCluster::new(cluster);
             let mut cures = Vec::new();
-            for fault in [Fault::Freeze(Part::Lease), Fault::Kill(Part::Daemon)] {
-                let one = Strike { at_ms: 0, for_ms: 2_000, on: On::Node(0), fault };
+            for fault in [Fault::Freeze(NodeProcess::Lease), Fault::Kill(NodeProcess::Daemon)] {
+                let one = ScheduledFault { at_ms: 0, for_ms: 2_000, on: FaultTarget::Node(0), fault };
                 match strike(&field, &one).await? {
-                    Struck::Hit { cure, .. } => cures.push(cure),
-                    Struck::Missed(why) => anyhow::bail!("{why}"),
+                    InjectedFault::Hit { cure, .. } => cures.push(cure),
+                    InjectedFault::Missed(why) => anyhow::bail!("{why}"),
                 }
             }
             for one in cures {

@@ -6,14 +6,14 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Writes a script that records its arguments and how many `PATRONI_` variables it sees.
-fn script(node: &Node, name: &str, end: &str) -> String {
+fn script(node: &ClusterNode, name: &str, end: &str) -> String {
     let path = node.dir.join(format!("{name}.sh"));
     let noted = noted_in(node);
     let body = format!(
@@ -24,17 +24,17 @@ fn script(node: &Node, name: &str, end: &str) -> String {
     format!("sh {}", path.display())
 }
 
-fn noted_in(node: &Node) -> PathBuf {
+fn noted_in(node: &ClusterNode) -> PathBuf {
     node.dir.join("noted.txt")
 }
 
-fn noted(node: &Node) -> Vec<String> {
+fn noted(node: &ClusterNode) -> Vec<String> {
     let text = std::fs::read_to_string(noted_in(node)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Waits until the scripts have recorded exactly these lines, in this order.
-async fn wait_noted(cluster: &Cluster, node: &Node, lines: &[&str]) {
+async fn wait_noted(cluster: &Cluster, node: &ClusterNode, lines: &[&str]) {
     let seen = until(PATIENCE, "the operator's commands", async || Ok((noted(node) == lines).then_some(())));
     if let Err(error) = cluster.explain(seen.await) {
         panic!("{error:#}\n{} noted {:#?} instead of {lines:#?}", node.name, noted(node));
@@ -45,7 +45,7 @@ async fn wait_noted(cluster: &Cluster, node: &Node, lines: &[&str]) {
 /// server stops (P216). They do not see the daemon's variables (P118).
 #[tokio::test]
 async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
-    let cluster = Cluster::in_slot(Spec::new(Program::tested(), 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
     for node in &cluster.nodes {
         let callback = script(node, "callback", "");
@@ -64,7 +64,7 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
             })
             .collect()
     };
-    let check = async |node: &Node, rest: &[&str]| {
+    let check = async |node: &ClusterNode, rest: &[&str]| {
         let wanted = lines(rest);
         let wanted: Vec<&str> = wanted.iter().map(String::as_str).collect();
         wait_noted(&cluster, node, &wanted).await;
@@ -106,7 +106,7 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
 /// takes it (P215).
 #[tokio::test]
 async fn a_failing_pre_promote_leaves_the_lead_to_another() {
-    let cluster = Cluster::in_slot(Spec::new(Program::tested(), 3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 3)).await.unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     let refuses = script(n2, "pre_promote", "echo the old disk is not fenced >&2\nexit 1");
     n2.edit(&json!({"postgresql": {"pre_promote": refuses}, "tags": {"failover_priority": 2}})).unwrap();

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use chaos::cluster::hosts::{Kind, netns};
+use chaos::cluster::hosts::{HostKind, netns};
 use chaos::cluster::process::signal;
 use chaos::workload::verified::one_writer;
-use chaos::{Cluster, Node, Program, Spec, Workload};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -21,8 +21,8 @@ async fn start() -> Option<Cluster> {
         eprintln!("not tested: {why:#}");
         return None;
     }
-    let spec = Spec { hosts: Kind::Namespaces, ..Spec::new(Program::Matriarch, 3) };
-    let spec = spec.dcs(&Program::Matriarch.fastest());
+    let spec = Spec { hosts: HostKind::Namespaces, ..Spec::new(HaProgram::Matriarch, 3) };
+    let spec = spec.dcs(&HaProgram::Matriarch.fastest());
     let spec = spec.local(&json!({"matriarch": {"lease_firewall": "required"}}));
     Some(Cluster::healthy(spec).await.unwrap())
 }
@@ -60,10 +60,10 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
 /// Without the permission, a node that requires the firewall does not lead.
 #[tokio::test]
 async fn a_node_without_its_required_firewall_does_not_lead() {
-    let cluster = Cluster::in_slot(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let [barred, other] = &cluster.nodes[..] else { panic!("two nodes") };
     barred.edit(&json!({"matriarch": {"lease_firewall": "required"}})).unwrap();
-    cluster.nodes.iter().try_for_each(Node::start).unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(LONG).await.unwrap();
     assert_eq!(leader.name, other.name);
     let why = "matriarch.lease_firewall is required, and the kernel does not take its rules";

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use chaos::cluster::spec::SUPERUSER_PASSWORD;
-use chaos::workload::verified::{Commits, nothing_is_lost, under_writes};
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ async fn known(cluster: &Cluster, password: &str) -> anyhow::Result<()> {
 }
 
 /// Checks that the same server leads with the same leader key for this time.
-async fn goes_on(cluster: &Cluster, leader: &Node, span: Duration) -> anyhow::Result<()> {
+async fn goes_on(cluster: &Cluster, leader: &ClusterNode, span: Duration) -> anyhow::Result<()> {
     let epoch = async || {
         let key = cluster.store.get(&cluster.key("leader")).await?;
         anyhow::Ok((leader.postmaster(), key.map(|key| (key.value, key.created))))
@@ -43,7 +43,7 @@ async fn goes_on(cluster: &Cluster, leader: &Node, span: Duration) -> anyhow::Re
 #[tokio::test]
 async fn a_refused_login_costs_no_writes() {
     let cluster = Cluster::healthy(strict()).await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     known(&cluster, "another").await.unwrap();
     let own =
@@ -125,7 +125,7 @@ async fn a_member_that_others_let_in_for_replication_only_comes_back() {
         "host all all all scram-sha-256",
         "host replication all all scram-sha-256",
     ];
-    let spec = Spec::new(Program::Matriarch, 2).local(&json!({"postgresql": {"pg_hba": rules}}));
+    let spec = Spec::new(HaProgram::Matriarch, 2).local(&json!({"postgresql": {"pg_hba": rules}}));
     let cluster = Cluster::healthy(spec).await.unwrap();
     for _ in 0..2 {
         let (leader, replicas) = cluster.roles().await.unwrap();

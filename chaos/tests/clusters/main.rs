@@ -1,5 +1,5 @@
 //! Tests of clusters with real Postgres, etcd, HAProxy and Patroni, one file per subject.
-//! They are one program, so that tests can share clusters (`chaos::Shared`) and run side by side.
+//! They are one program, so that tests can share clusters (`chaos::SharedCluster`) and run side by side.
 
 #![allow(
     clippy::unwrap_used,
@@ -9,77 +9,77 @@
     reason = "a panic is a failed test, in its helpers too"
 )]
 
-use chaos::{Shared, Spec};
+use chaos::{SharedCluster, Spec};
 
-mod answers;
 mod approvals;
 mod archive;
-mod backup;
 mod backups;
+mod book_commands;
 mod bootstrap;
 mod cgroup;
-mod closed;
 mod config;
-mod copies;
+mod config_errors;
+mod cpu_starvation;
 mod ctl_json;
+mod custom_methods;
+mod data_dir_copies;
+mod deleted_data_dir;
 mod disks;
 mod doctor;
-mod drafts;
 mod drill;
 mod embedded;
+mod embedded_members;
 mod events;
 mod failover;
 mod failover_slots;
 mod failsafe;
+mod fake_programs;
 mod fencer;
 mod fencing;
-mod following;
+mod generate_config;
 mod harness;
 mod hooks;
 mod lease_firewall;
-mod leases;
-mod local;
 mod logins;
+mod lost_store_replies;
 mod majors;
-mod members;
-mod methods;
 mod migration;
-mod mixed;
-mod moving;
 mod openapi;
-mod pages;
 mod patronictl;
 mod pause;
 mod pgbouncer;
 mod pgbouncer_failures;
-mod places;
-mod proofs;
 mod quarantine;
+mod quorum_votes;
 mod recorder;
-mod records;
-mod refusals;
+mod refused_members;
 mod rejoin;
+mod removal_checks;
 mod replaced_data_dir;
-mod requests;
 mod rest;
-mod roles;
+mod rest_without_login;
+mod restart_reinit;
+mod role_settings;
 mod silent_leader;
+mod single_node;
 mod slots;
 mod smoke_test;
 mod snapshots;
-mod standby;
-mod standins;
-mod starving;
+mod standby_cluster;
 mod status_page;
-mod strangers;
+mod store_keys;
+mod store_migration;
+mod store_rollback;
 mod switchover;
 mod synchronous;
+mod tablespaces;
 mod takeover;
 mod top;
-mod tripwire;
-mod votes;
+mod ttl_change;
+mod upstream;
 mod watchdog;
+mod with_patroni;
 
 /// Three nodes that many tests share. A test must restore the nodes' files when it has changed
 /// them.
-static THREE: Shared = Shared::new(|| Spec::tested(3));
+static THREE: SharedCluster = SharedCluster::new(|| Spec::tested(3));

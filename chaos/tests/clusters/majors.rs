@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use chaos::cluster::packages;
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::rejoin::diverge;
@@ -114,7 +114,7 @@ async fn confirmed_everywhere(cluster: &Cluster) {
 }
 
 /// The number of inserted rows that a logical slot returns.
-async fn inserts(node: &Node, slot: &str) -> anyhow::Result<String> {
+async fn inserts(node: &ClusterNode, slot: &str) -> anyhow::Result<String> {
     let changes = format!(
         "pg_logical_slot_get_binary_changes('{slot}', null, null, 'proto_version', '1', 'publication_names', 'told')"
     );

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use chaos::workload::verified::{Commits, nothing_is_lost, under_writes};
-use chaos::{Cluster, Program, Spec, Workload, until};
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ const SWAP: Duration = Duration::from_secs(10);
 async fn swap(
     cluster: &mut Cluster,
     node: usize,
-    program: Program,
+    program: HaProgram,
     workload: &Workload,
 ) -> anyhow::Result<()> {
     let exe = cluster.exe(program).await?;
@@ -28,7 +28,7 @@ async fn swap(
     let serves = until(PATIENCE, "the new daemon with the Postgres of before", async || {
         let status = cluster.nodes[node].get("/patroni").await?.json();
         let ours = status.pointer("/patroni/matriarch").is_some();
-        Ok((status["state"] == "running" && ours == (program == Program::Matriarch)).then_some(()))
+        Ok((status["state"] == "running" && ours == (program == HaProgram::Matriarch)).then_some(()))
     });
     cluster.explain(serves.await)?;
     cluster.wait_healthy(PATIENCE).await?;
@@ -58,7 +58,7 @@ async fn synchronous(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Migrates every node: first the replicas, then, after a switchover, the old leader.
-async fn migrate(cluster: &mut Cluster, program: Program, workload: &Workload) -> anyhow::Result<()> {
+async fn migrate(cluster: &mut Cluster, program: HaProgram, workload: &Workload) -> anyhow::Result<()> {
     let leader = cluster.wait_healthy(PATIENCE).await?.name.clone();
     let position = |name: &str| cluster.nodes.iter().position(|node| node.name == name);
     let old = position(&leader).unwrap();
@@ -79,20 +79,20 @@ async fn migrate(cluster: &mut Cluster, program: Program, workload: &Workload) -
 /// switchovers, and no acknowledged row is lost (P046, P047).
 #[tokio::test]
 async fn a_cluster_of_patroni_becomes_matriarchs_and_patronis_again() {
-    let spec = Spec::new(Program::Patroni, 3).dcs(&json!({"synchronous_mode": true}));
+    let spec = Spec::new(HaProgram::Patroni, 3).dcs(&json!({"synchronous_mode": true}));
     let mut cluster = Cluster::healthy(spec).await.unwrap();
     let read = |cluster: &Cluster| -> Vec<String> {
         cluster.nodes.iter().map(|node| std::fs::read_to_string(node.file()).unwrap()).collect()
     };
     let files = read(&cluster);
     synchronous(&cluster).await.unwrap();
-    let workload = under_writes(&cluster, Commits::Return).await.unwrap();
-    for program in [Program::Matriarch, Program::Patroni] {
+    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+    for program in [HaProgram::Matriarch, HaProgram::Patroni] {
         migrate(&mut cluster, program, &workload).await.unwrap();
         let told = cluster.nodes.iter().map(|node| node.get("/patroni"));
         for answer in told {
             let ours = answer.await.unwrap().json().pointer("/patroni/matriarch").is_some();
-            assert_eq!(ours, program == Program::Matriarch);
+            assert_eq!(ours, program == HaProgram::Matriarch);
         }
     }
     assert_eq!(read(&cluster), files);

@@ -7,29 +7,29 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos::cluster::process::Ended;
+use chaos::cluster::process::ProgramOutput;
 use chaos::cluster::setup;
-use chaos::{Cluster, Node, Program, Shared, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-static CLUSTER: Shared = Shared::new(spec);
+static CLUSTER: SharedCluster = SharedCluster::new(spec);
 
 /// For tests that leave old data on disk. `matriarchctl list` shows them, and Patroni has none.
-static WITH_OLD_DATA: Shared = Shared::new(spec);
+static WITH_OLD_DATA: SharedCluster = SharedCluster::new(spec);
 
 fn spec() -> Spec {
     let trust =
         ["local all all trust", "host all all 127.0.0.0/8 trust", "host replication all 127.0.0.0/8 trust"];
     let patch = json!({"tags": {"datacenter": "dc1"}, "postgresql": {"pg_hba": trust}});
-    Spec::new(Program::tested(), 3).local(&patch)
+    Spec::new(HaProgram::tested(), 3).local(&patch)
 }
 
 /// Runs one of the two tools, which must succeed.
 async fn ctl(cluster: &Cluster, tool: &str, args: &[&str]) -> anyhow::Result<String> {
-    let Ended { code, out, err } = match tool {
+    let ProgramOutput { code, out, err } = match tool {
         "patronictl" => cluster.patronictl(args).await?,
         _ => cluster.matriarchctl(args).await?,
     };
@@ -57,7 +57,7 @@ async fn config(cluster: &Cluster) -> anyhow::Result<Value> {
     Ok(key.map(|key| serde_json::from_str(&key.value)).transpose()?.unwrap_or_default())
 }
 
-async fn started(node: &Node) -> anyhow::Result<String> {
+async fn started(node: &ClusterNode) -> anyhow::Result<String> {
     node.cell("select pg_postmaster_start_time()").await
 }
 
@@ -103,7 +103,7 @@ async fn the_lists_are_the_same_in_every_format() {
 
 /// The commands `version` (P171), `dsn` (P172), `query` (P173) and `show-config` (P174).
 #[tokio::test]
-async fn what_they_tell_of_members_and_settings_is_the_same() {
+async fn both_tools_print_the_same_members_and_settings() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let number: u32 = leader.cell("show server_version_num").await.unwrap().parse().unwrap();
@@ -119,7 +119,7 @@ async fn what_they_tell_of_members_and_settings_is_the_same() {
             "{matriarchctl}"
         );
     }
-    let place = |node: &Node| format!("host={} port={}\n", node.postgres.ip(), node.postgres.port());
+    let place = |node: &ClusterNode| format!("host={} port={}\n", node.postgres.ip(), node.postgres.port());
     assert_eq!(both(&cluster, &["dsn"]).await.unwrap(), place(leader));
     assert_eq!(both(&cluster, &["dsn", "demo", "-r", "primary"]).await.unwrap(), place(leader));
     assert_eq!(both(&cluster, &["dsn", "-m", &replicas[1].name]).await.unwrap(), place(replicas[1]));

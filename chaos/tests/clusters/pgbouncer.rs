@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chaos::cluster::pgbouncer::{PgBouncer, section};
-use chaos::cluster::sql::Session;
-use chaos::workload::applications::{Applications, Habit};
-use chaos::{Cluster, Node, Shared, Spec, until};
+use chaos::cluster::sql::SqlSession;
+use chaos::workload::applications::{ApplicationKind, Applications};
+use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -16,13 +16,13 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
 pub const STATEMENT: Duration = Duration::from_secs(50);
 
-static CLUSTER: Shared = Shared::new(|| Spec::matriarch(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 
 /// The applications of these tests, one of each habit at each address.
-struct Clients(Applications);
+struct PooledClients(Applications);
 
-impl Clients {
-    async fn start(leader: &Node, servers: &[SocketAddr]) -> Self {
+impl PooledClients {
+    async fn start(leader: &ClusterNode, servers: &[SocketAddr]) -> Self {
         Self(Applications::start(leader, servers, 1).await.unwrap())
     }
 
@@ -79,7 +79,7 @@ async fn switchovers_and_restarts_fail_no_statement() {
     let missing = SocketAddr::from((cluster.net().address(29), 5432));
     let section = section(&cluster, &[one.address, missing, two.address]);
     configure(&cluster, &[section], &[&one, &two]).await;
-    let clients = Clients::start(cluster.roles().await.unwrap().0, &[one.address, two.address]).await;
+    let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[one.address, two.address]).await;
     for _ in 0..3 {
         assert_eq!(switch_over(&cluster).await, 200);
         clients.work().await;
@@ -90,18 +90,18 @@ async fn switchovers_and_restarts_fail_no_statement() {
     clients.work().await;
     assert_eq!(clients.end(&cluster).await, Vec::<String>::new());
 
-    let clients = Clients::start(leader, &[one.address]).await;
+    let clients = PooledClients::start(leader, &[one.address]).await;
     cluster.roles().await.unwrap().0.kill_postmaster();
     clients.work().await;
     // Each client had at most one statement under way. The next one may meet another connection of
     // PgBouncer to the dead server.
     let failed = clients.end(&cluster).await;
-    assert!(failed.len() <= 2 * Habit::ALL.len(), "{failed:#?}");
+    assert!(failed.len() <= 2 * ApplicationKind::ALL.len(), "{failed:#?}");
 }
 
 /// Opens a transaction through PgBouncer, which keeps a switchover waiting.
-async fn hold_open(bouncer: &PgBouncer) -> Session {
-    let session = Session::open(bouncer.address, STATEMENT).await.unwrap();
+async fn hold_open(bouncer: &PgBouncer) -> SqlSession {
+    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     session.rows("begin; select txid_current()", STATEMENT).await.unwrap();
     session
 }
@@ -114,7 +114,7 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let (leader, _) = cluster.roles().await.unwrap();
-    let clients = Clients::start(leader, &[bouncer.address]).await;
+    let clients = PooledClients::start(leader, &[bouncer.address]).await;
     let open = hold_open(&bouncer).await;
     let (body, mut asked) = (json!({"leader": leader.name}), JoinSet::new());
     let rest = leader.rest;
@@ -144,7 +144,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     section["on_transaction_timeout"] = json!("give_up");
     configure(&cluster, &[section.clone()], &[&bouncer]).await;
     let (leader, _) = cluster.roles().await.unwrap();
-    let clients = Clients::start(leader, &[bouncer.address]).await;
+    let clients = PooledClients::start(leader, &[bouncer.address]).await;
     let open = hold_open(&bouncer).await;
 
     assert_eq!(switch_over(&cluster).await, 503);
@@ -186,7 +186,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     until(PATIENCE, "the files for PgBouncer", written).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, Some(&files[0]), "").await.unwrap();
     configure(&cluster, &sections, &[&bouncer]).await;
-    let clients = Clients::start(cluster.roles().await.unwrap().0, &[bouncer.address]).await;
+    let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[bouncer.address]).await;
     assert_eq!(switch_over(&cluster).await, 200);
     clients.work().await;
 
@@ -255,7 +255,7 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     running.kill().unwrap();
     running.wait().unwrap();
     ended.unwrap();
-    let session = Session::open(bouncer.address, STATEMENT).await.unwrap();
+    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     let rows = session.rows("select inet_server_addr()", STATEMENT).await.unwrap();
     assert_eq!(rows.concat(), [leader.postgres.ip().to_string()]);
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use chaos::cluster::pgbouncer::{PgBouncer, section};
-use chaos::cluster::sql::Session;
+use chaos::cluster::sql::SqlSession;
 use chaos::workload::applications::Applications;
-use chaos::{Shared, Spec, until};
+use chaos::{SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::pgbouncer::{PATIENCE, STATEMENT, configure};
 
-static CLUSTER: Shared = Shared::new(|| Spec::matriarch(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 
 /// The longest time that clients may wait in these tests.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -26,7 +26,7 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let leader = cluster.roles().await.unwrap().0;
-    let session = Session::open(bouncer.address, STATEMENT).await.unwrap();
+    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     leader.kill();
     let paused = until(PATIENCE, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
@@ -71,7 +71,7 @@ async fn clients_wait_no_longer_than_the_limit() {
     set_tags(false);
     leader.start().unwrap();
     let served = until(PATIENCE, "an answer of the next primary", async || {
-        let session = Session::open(bouncer.address, STATEMENT).await?;
+        let session = SqlSession::open(bouncer.address, STATEMENT).await?;
         Ok(Some(session.rows("select 1", STATEMENT).await?))
     });
     cluster.explain(served.await).unwrap();

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use chaos::cluster::process::Ended;
+use chaos::cluster::process::ProgramOutput;
 use chaos::cluster::user::RunAs;
-use chaos::{Cluster, Node, Program, Shared, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -15,15 +15,15 @@ use crate::pause::wait_pause;
 const PATIENCE: Duration = Duration::from_secs(60);
 pub const SCOPE: &str = "demo";
 
-static CLUSTER: Shared = Shared::new(|| Spec::tested(3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::tested(3));
 
-pub type Login = (&'static str, &'static str);
-pub const ALICE: Login = ("alice", "alice's password");
-const BOB: Login = ("bob", "bob's password");
+pub type OperatorLogin = (&'static str, &'static str);
+pub const ALICE: OperatorLogin = ("alice", "alice's password");
+const BOB: OperatorLogin = ("bob", "bob's password");
 
 /// Settings for two users: alice may ask, and bob may approve.
 pub fn users() -> Value {
-    let user = |login: Login, role: &str| {
+    let user = |login: OperatorLogin, role: &str| {
         let hash = api::identity::hash(login.1).unwrap().to_string();
         json!({"password": hash, "role": role})
     };
@@ -31,7 +31,7 @@ pub fn users() -> Value {
 }
 
 /// Reinitializes the node, and waits until its old directory is in the quarantine.
-pub async fn reinitialize(cluster: &Cluster, node: &Node, leader: &Node) {
+pub async fn reinitialize(cluster: &Cluster, node: &ClusterNode, leader: &ClusterNode) {
     let newest = async || anyhow::Ok(entries(node, "retired").await?.pop());
     let before = newest().await.unwrap();
     cluster.explain(node.reinitialize(&json!({})).await).unwrap();
@@ -48,7 +48,7 @@ async fn rows(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
 }
 
 /// Waits until the store has the last line of the node's audit log.
-async fn wait_remembered(cluster: &Cluster, node: &Node) {
+async fn wait_remembered(cluster: &Cluster, node: &ClusterNode) {
     let words = format!("{}: whole, ", node.name);
     let told = until(PATIENCE, "a whole audit that the store remembers", async || {
         let ended = cluster.matriarchctl(&["audit", "verify", SCOPE, &node.name]).await?;
@@ -61,7 +61,7 @@ async fn wait_remembered(cluster: &Cluster, node: &Node) {
 }
 
 #[tokio::test]
-async fn what_was_moved_aside_is_listed_shown_and_in_the_audit() {
+async fn a_quarantined_directory_is_listed_shown_and_audited() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
@@ -152,7 +152,7 @@ async fn an_audit_that_was_changed_or_cut_is_found() {
 }
 
 /// The entries of one kind in a node's quarantine.
-pub async fn entries(node: &Node, kind: &str) -> anyhow::Result<Vec<String>> {
+pub async fn entries(node: &ClusterNode, kind: &str) -> anyhow::Result<Vec<String>> {
     let told = node.get("/quarantine").await?.json();
     let rows = told["entries"].as_array().cloned().unwrap_or_default();
     let named = rows.iter().filter(|row| row["kind"] == kind).filter_map(|row| row["entry"].as_str());
@@ -160,18 +160,18 @@ pub async fn entries(node: &Node, kind: &str) -> anyhow::Result<Vec<String>> {
 }
 
 /// The last data directory that was moved aside.
-pub async fn last(node: &Node) -> anyhow::Result<String> {
+pub async fn last(node: &ClusterNode) -> anyhow::Result<String> {
     until(PATIENCE, "a directory in the quarantine", async || Ok(entries(node, "retired").await?.pop())).await
 }
 
 /// The path of a node's quarantine.
-pub fn quarantine(node: &Node) -> PathBuf {
+pub fn quarantine(node: &ClusterNode) -> PathBuf {
     node.data().with_extension("quarantine")
 }
 
 /// The leader writes rows that no other node has, dies, and is started again. Returns it and the
 /// new leader.
-pub async fn part(cluster: &Cluster) -> anyhow::Result<(&Node, &Node)> {
+pub async fn part(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNode)> {
     let (leader, replicas) = cluster.roles().await?;
     leader.sql("create table diverged (id int); insert into diverged values (1)").await?;
     let mut receivers = Vec::new();
@@ -200,7 +200,7 @@ pub async fn part(cluster: &Cluster) -> anyhow::Result<(&Node, &Node)> {
 
 /// Does the same as [`part`]. Then waits until the old leader's directory, or a snapshot of it, is
 /// in the quarantine. Returns that entry.
-pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'a Node, String)> {
+pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'a ClusterNode, String)> {
     let (leader, next) = part(cluster).await?;
     let entry = until(PATIENCE, "the old directory in the quarantine", async || {
         Ok(entries(leader, kind).await.unwrap_or_default().pop())
@@ -213,7 +213,7 @@ pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'
 
 /// Plays the commands of the book that start a read-only copy of the entry, and reads the rows that
 /// would be lost.
-pub async fn look_into(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result<()> {
+pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     let page = include_str!("../../../docs/src/concepts/data-directory.md");
     let section = page.split("## Look into an entry").nth(1).unwrap_or_default();
     let commands = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n"));
@@ -244,7 +244,7 @@ pub async fn look_into(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::R
 }
 
 /// Deletes an entry with unique data. This needs two different people.
-pub async fn two_people_lose_it(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result<()> {
+pub async fn two_people_lose_it(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     let folder = quarantine(node).join(entry);
     let purge = ["quarantine", "purge", SCOPE, &node.name, entry, "--reason", "nobody misses them"];
     let asked = cluster.matriarchctl_as(ALICE, &purge).await?;
@@ -261,7 +261,7 @@ pub async fn two_people_lose_it(cluster: &Cluster, node: &Node, entry: &str) -> 
 
 /// Deletes an entry whose data others have too. One person confirms it with the words from the
 /// node's log.
-pub async fn free(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result<Ended> {
+pub async fn free(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<ProgramOutput> {
     let shown = |log: &str| log.matches("type the words: ").count();
     let before = shown(&node.log());
     let words = until(PATIENCE, "the words in the log", async || {
@@ -273,7 +273,7 @@ pub async fn free(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result
 }
 
 /// An entry whose data others have too can be deleted by one person, who must type the right words.
-async fn one_person_frees_it(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result<()> {
+async fn one_person_frees_it(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     let purge = ["quarantine", "purge", SCOPE, &node.name, entry];
     let wrong = async { Ok("amber amber amber\n".to_owned()) };
     let refused = cluster.matriarchctl_answered(ALICE, &purge, wrong).await?;
@@ -290,7 +290,7 @@ async fn one_person_frees_it(cluster: &Cluster, node: &Node, entry: &str) -> any
 }
 
 /// Restores an old data directory in place of the current one, and checks that it streams.
-pub async fn put_back(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Result<()> {
+pub async fn put_back(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     use std::os::unix::fs::MetadataExt;
     let inode = |path: &Path| std::fs::symlink_metadata(path).map(|found| found.ino());
     let leader = cluster.roles().await?.0;
@@ -316,8 +316,8 @@ pub async fn put_back(cluster: &Cluster, node: &Node, entry: &str) -> anyhow::Re
 /// Old data directories on a real cluster are read, restored, and deleted by the required number of
 /// people.
 #[tokio::test]
-async fn what_the_quarantine_holds_is_put_back_or_freed_by_those_who_may() {
-    let spec = Spec::new(Program::Matriarch, 3)
+async fn only_authorised_users_restore_or_purge_an_entry() {
+    let spec = Spec::new(HaProgram::Matriarch, 3)
         .dcs(&json!({"postgresql": {
             "use_pg_rewind": false,
             "remove_data_directory_on_diverged_timelines": true,
@@ -341,7 +341,7 @@ async fn what_the_quarantine_holds_is_put_back_or_freed_by_those_who_may() {
 /// space.
 #[tokio::test]
 async fn repeated_reinitializations_keep_one_old_directory() {
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     for _ in 0..3 {
@@ -366,12 +366,12 @@ async fn repeated_reinitializations_keep_one_old_directory() {
 
 /// Entries are deleted after the retention time if others have the same data. Unique data is kept.
 #[tokio::test]
-async fn old_entries_go_if_others_have_them() {
+async fn old_entries_are_purged_if_other_members_have_their_data() {
     let settings = json!({"postgresql": {
         "use_pg_rewind": false,
         "remove_data_directory_on_diverged_timelines": true,
     }});
-    let spec = Spec::new(Program::Matriarch, 3).dcs(&settings);
+    let spec = Spec::new(HaProgram::Matriarch, 3).dcs(&settings);
     let cluster =
         Cluster::healthy(spec.local(&json!({"matriarch": {"quarantine_retention": 40}}))).await.unwrap();
     let whole = async {

@@ -4,21 +4,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chaos::cluster::process::{self, Ended};
-use chaos::{Cluster, Node, Spec, until};
+use chaos::cluster::process::{self, ProgramOutput};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn decisions(node: &Node) -> PathBuf {
+fn decisions(node: &ClusterNode) -> PathBuf {
     node.dir.join("data.decisions")
 }
 
-fn newest(node: &Node) -> PathBuf {
+fn newest(node: &ClusterNode) -> PathBuf {
     decisions(node).join("decisions.jsonl")
 }
 
-async fn replay(cluster: &Cluster, files: &[PathBuf]) -> Ended {
+async fn replay(cluster: &Cluster, files: &[PathBuf]) -> ProgramOutput {
     let mut command = std::process::Command::new(&cluster.tools.chaos);
     command.arg("replay").args(files);
     process::end_of(command, PATIENCE).await.unwrap()
@@ -107,7 +107,7 @@ async fn nothing_that_the_disk_does_disturbs_a_node() {
     // This disk has no free space from the start.
     std::fs::create_dir(decisions(full)).unwrap();
     std::os::unix::fs::symlink("/dev/full", newest(full)).unwrap();
-    cluster.nodes.iter().try_for_each(Node::start).unwrap();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     cluster.wait_healthy(PATIENCE).await.unwrap();
     let complained = until(PATIENCE, "the complaint", async || {
         Ok(full.log().contains("decisions cannot be recorded").then_some(()))

@@ -4,22 +4,22 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
-use crate::leases::change_ttl;
-use crate::standins::{dismiss, stand_in};
+use crate::fake_programs::{dismiss, stand_in};
+use crate::ttl_change::change_ttl;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-async fn postmaster_start(node: &Node) -> anyhow::Result<String> {
+async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
     node.cell("select pg_postmaster_start_time()").await
 }
 
 /// Freezes the walreceivers of the replicas, so that the leader gets ahead. Returns their pids.
-async fn freeze_streaming(replicas: &[&Node]) -> anyhow::Result<Vec<i32>> {
+async fn freeze_streaming(replicas: &[&ClusterNode]) -> anyhow::Result<Vec<i32>> {
     let mut frozen = Vec::new();
     for replica in replicas {
         let pid = replica.cell("select pid from pg_stat_wal_receiver").await?.parse()?;
@@ -88,7 +88,7 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
 /// A crashed old primary first recovers (P230). After the checkpoint of the new primary (P236),
 /// pg_rewind removes its extra WAL (P232), and it streams on the new timeline.
 #[tokio::test]
-async fn an_old_primary_with_rows_nobody_else_has_is_rewound() {
+async fn an_old_primary_with_unreplicated_rows_is_rewound() {
     let cluster = THREE.lend().await.unwrap();
     diverge(&cluster).await.unwrap();
 }
@@ -121,7 +121,7 @@ async fn an_old_primary_is_rewound_where_there_is_an_archive() {
 /// The recovery takes longer than `pg_ctl_timeout` and the `ttl`. The cluster waits for it
 /// (`primary_start_timeout`), because no other node has all acknowledged rows (P211).
 #[tokio::test]
-async fn a_long_recovery_is_waited_for_while_nobody_has_everything() {
+async fn a_long_recovery_is_waited_for_if_no_replica_has_all_wal() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.edit(&json!({"postgresql": {"pg_ctl_timeout": 1}})).unwrap();
@@ -186,7 +186,7 @@ async fn a_replica_whose_data_is_gone_is_cloned_again() {
 }
 
 /// Overwrites the WAL of a stopped standby after `from` with zeros, as if it had never arrived.
-fn tear(node: &Node, from: &str) -> anyhow::Result<()> {
+fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
     let (high, low) = from.split_once('/').ok_or_else(|| anyhow::anyhow!("{from} is no position"))?;
     let at = (u64::from_str_radix(high, 16)? << 32) | u64::from_str_radix(low, 16)?;
     let segment = format!("{:08X}{:08X}", at >> 32, (at & 0xFFFF_FFFF) >> 24);
@@ -211,7 +211,7 @@ fn tear(node: &Node, from: &str) -> anyhow::Result<()> {
 /// single node would have no embedded store.
 #[tokio::test]
 async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
-    let cluster = Cluster::healthy(Spec::new(Program::tested(), 3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 3)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table torn (id int); insert into torn values (1)").await.unwrap();
     leader.checkpoint().await.unwrap();
@@ -253,7 +253,7 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
 /// The test uses etcd, because a single node would have no embedded store.
 #[tokio::test]
 async fn a_former_primary_that_is_alone_leads_again() {
-    let cluster = Cluster::healthy(Spec::new(Program::tested(), 2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 2)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table alone (id int); insert into alone values (7)").await.unwrap();
     for replica in &replicas {

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{entries, free, reinitialize, users};
@@ -27,7 +27,7 @@ fn inode(path: &Path) -> anyhow::Result<u64> {
 }
 
 /// The entries in the quarantine, and the number of unfinished copies.
-fn quarantine(node: &Node) -> anyhow::Result<(Vec<PathBuf>, usize)> {
+fn quarantine(node: &ClusterNode) -> anyhow::Result<(Vec<PathBuf>, usize)> {
     let (mut entries, mut unfinished) = (Vec::new(), 0);
     let quarantine = node.dir.join("data.quarantine");
     if !quarantine.exists() {
@@ -84,7 +84,7 @@ async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Resu
 /// A copy is made next to the old directory and replaces it in one step. If the daemon is killed at
 /// any step, it finds exactly one of the two, uses it and streams (P234).
 #[tokio::test]
-async fn killed_at_any_step_one_of_the_two_is_there_and_streams() {
+async fn a_reclone_killed_at_any_step_leaves_the_old_or_the_new_directory() {
     let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
     cluster.roles().await.unwrap().0.sql("create table kept (step text)").await.unwrap();
     for (step, exchanged) in STEPS {
@@ -95,7 +95,11 @@ async fn killed_at_any_step_one_of_the_two_is_there_and_streams() {
 
 /// Starts a replica that is killed at this step, with one old directory in its quarantine. Returns
 /// the leader and the quarantine entry.
-async fn doomed<'a>(cluster: &'a Cluster, replica: &Node, step: &str) -> anyhow::Result<(&'a Node, String)> {
+async fn doomed<'a>(
+    cluster: &'a Cluster,
+    replica: &ClusterNode,
+    step: &str,
+) -> anyhow::Result<(&'a ClusterNode, String)> {
     let leader = cluster.roles().await?.0;
     if entries(replica, "retired").await?.is_empty() {
         reinitialize(cluster, replica, leader).await;
@@ -109,7 +113,7 @@ async fn doomed<'a>(cluster: &'a Cluster, replica: &Node, step: &str) -> anyhow:
 }
 
 /// Waits until the daemon was killed, and starts it again.
-async fn again(cluster: &Cluster, replica: &Node, leader: &Node) -> anyhow::Result<()> {
+async fn again(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
     let code = replica.wait_end(PATIENCE).await?;
     anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
     replica.start()?;
@@ -117,7 +121,7 @@ async fn again(cluster: &Cluster, replica: &Node, leader: &Node) -> anyhow::Resu
 }
 
 /// Postgres may have streamed all the time, so wait for an answer of the daemon too.
-async fn serves(cluster: &Cluster, replica: &Node, leader: &Node) -> anyhow::Result<()> {
+async fn serves(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
     let answers = async || Ok((replica.code("/health").await == 200).then_some(()));
     until(PATIENCE, "an answer of the daemon", answers).await?;
     cluster.wait_streaming(replica, leader, PATIENCE).await?;
@@ -158,7 +162,7 @@ async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Res
 /// An old directory is restored or deleted. If the daemon is killed at any step, the directory is
 /// either complete in its place, or its deletion continues until it is gone.
 #[tokio::test]
-async fn killed_while_it_restores_or_frees_nothing_is_left_half() {
+async fn a_killed_restore_or_purge_is_completed() {
     let cluster = Cluster::healthy(Spec::matriarch(2).local(&users())).await.unwrap();
     for (step, restored) in
         [("restore-journal", false), ("exchanged", true), ("aside", true), ("marked", true)]
@@ -181,9 +185,9 @@ async fn killed_while_it_restores_or_frees_nothing_is_left_half() {
 
 /// The same with `pg_wal` outside the data directory. The exchange then needs several moves.
 #[tokio::test]
-async fn what_has_its_log_elsewhere_is_put_back_whole() {
+async fn a_directory_with_external_wal_is_restored_completely() {
     let cluster = Cluster::in_slot(Spec::matriarch(2).local(&users())).await.unwrap();
-    let log = |node: &Node| node.dir.join("log-elsewhere");
+    let log = |node: &ClusterNode| node.dir.join("log-elsewhere");
     for node in &cluster.nodes {
         let options = json!([{"waldir": log(node)}]);
         node.edit(&json!({"bootstrap": {"initdb": options}, "postgresql": {"basebackup": options}})).unwrap();

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chaos::cluster::http;
-use chaos::{Cluster, Node, Program, Shared, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-static CLUSTER: Shared =
-    Shared::new(|| Spec::tested(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
+static CLUSTER: SharedCluster =
+    SharedCluster::new(|| Spec::tested(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
 
 /// Every health check returns the status codes of Patroni, on the leader and on a replica (P049 to
 /// P053, P055 to P057, P059, P061, P062 to P066).
@@ -49,7 +49,7 @@ async fn health_checks_answer_with_the_codes_of_patroni() {
     ];
     for (path, on_leader, on_replica) in codes {
         // Patroni 4.1.5 does not support this parameter and ignores it.
-        if path.contains("replication_state=in") && Program::tested() == Program::Patroni {
+        if path.contains("replication_state=in") && HaProgram::tested() == HaProgram::Patroni {
             continue;
         }
         // If the server is too busy to answer, its state is unknown for a moment. This applies
@@ -121,7 +121,7 @@ async fn head_and_options_are_health_checks_too() {
 }
 
 /// The status of a node whose server answers.
-async fn status(cluster: &Cluster, node: &Node) -> Value {
+async fn status(cluster: &Cluster, node: &ClusterNode) -> Value {
     let told = until(PATIENCE, "the status of a running server", async || {
         let status = node.get("/patroni").await?.json();
         Ok((status["state"] == "running" && status["server_version"].is_u64()).then_some(status))
@@ -274,7 +274,7 @@ async fn haproxy_follows_the_leader() {
 /// `matriarchctl haproxy` prints a file that works. For the tutorial's addresses it is the shipped
 /// file.
 #[tokio::test]
-async fn the_printed_haproxy_finds_who_is_what() {
+async fn the_generated_haproxy_configuration_finds_each_role() {
     let cluster = CLUSTER.lend().await.unwrap();
     let front = cluster.net().address(6).to_string();
     let args = ["haproxy", "--listen", front.as_str(), "--write", "5432", "--read", "5433=/replica"];
@@ -315,7 +315,7 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
     let mut haproxy = std::process::Command::new(&cluster.tools.haproxy);
     let mut haproxy = haproxy.arg("-db").arg("-f").arg(&file).spawn().unwrap();
     let session = until(PATIENCE, "HAProxy to find the primary", async || {
-        Ok(chaos::cluster::sql::Session::open(front, PATIENCE).await.ok())
+        Ok(chaos::cluster::sql::SqlSession::open(front, PATIENCE).await.ok())
     });
     let session = session.await.unwrap();
     let backend = session.rows("select pg_backend_pid()", PATIENCE).await.unwrap();
@@ -346,7 +346,7 @@ async fn routed(cluster: &Cluster) {
 async fn finds(cluster: &Cluster, write: SocketAddr, read: SocketAddr) {
     let (leader, _) = cluster.roles().await.unwrap();
     let ask = async |at| {
-        let session = chaos::cluster::sql::Session::open(at, Duration::from_secs(10)).await?;
+        let session = chaos::cluster::sql::SqlSession::open(at, Duration::from_secs(10)).await?;
         let rows =
             session.rows("select pg_is_in_recovery(), current_setting('data_directory')", PATIENCE).await?;
         anyhow::Ok(rows.concat())
@@ -376,7 +376,7 @@ async fn bad_bodies_are_refused() {
             assert!((400..500).contains(&answer.status), "{method} {path} {body:?}: {}", answer.status);
         }
     }
-    if Program::tested() == Program::Matriarch {
+    if HaProgram::tested() == HaProgram::Matriarch {
         let huge = format!("{{\"postgresql\": \"{}\"}}", "x".repeat(8 << 20));
         let answer = http::request(leader.rest, "PATCH", "/config", Some(&huge), PATIENCE).await.unwrap();
         assert_eq!(answer.status, 413);
@@ -388,8 +388,8 @@ async fn bad_bodies_are_refused() {
 /// Additional features of matriarch: `/members` and `/api/role` for monitoring tools and scripts,
 /// `/why` for the last decision, the OpenAPI description, and persistent connections.
 #[tokio::test]
-async fn what_matriarch_adds_is_there() {
-    if Program::tested() == Program::Patroni {
+async fn endpoints_that_patroni_lacks_answer() {
+    if HaProgram::tested() == HaProgram::Patroni {
         return;
     }
     let cluster = CLUSTER.lend().await.unwrap();

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use chaos::workload::verified::{Commits, nothing_is_lost, under_writes};
-use chaos::{Cluster, Program, Spec, until};
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, HaProgram, Spec, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ async fn start(spec: Spec) -> anyhow::Result<Cluster> {
 
 async fn loses_its_leader(spec: Spec) {
     let cluster = start(spec).await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let killed = Moment::now();
     leader.kill();
@@ -48,7 +48,7 @@ async fn loses_its_leader(spec: Spec) {
 
 #[tokio::test]
 async fn writes_are_back_long_before_the_lease_of_a_dead_host_ends() {
-    loses_its_leader(Spec::new(Program::Matriarch, 3)).await;
+    loses_its_leader(Spec::new(HaProgram::Matriarch, 3)).await;
 }
 
 #[tokio::test]
@@ -59,8 +59,8 @@ async fn the_embedded_store_replaces_a_leader_too() {
 /// The kernel of the host still accepts connections, so the leader is only slow.
 #[tokio::test]
 async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
-    let cluster = start(Spec::new(Program::Matriarch, 3)).await.unwrap();
-    let workload = under_writes(&cluster, Commits::Wait).await.unwrap();
+    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let before = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     leader.signal(Signal::STOP);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 use crate::THREE;
@@ -63,7 +63,7 @@ async fn a_follower_of_a_replica_that_never_leads_streams_and_holds_no_wal_back(
 }
 
 /// Waits until a query returns `wanted` on this node.
-async fn says(cluster: &Cluster, node: &Node, sql: &str, wanted: &str) {
+async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
     cluster.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
 }
 
@@ -133,7 +133,7 @@ async fn a_slot_that_cannot_be_created_is_told() {
     let dcs = json!({"slots": slots, "postgresql": {"parameters": {
         "wal_level": "logical", "max_replication_slots": 4,
     }}});
-    let cluster = Cluster::healthy(Spec::new(Program::Matriarch, 1).dcs(&dcs)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&dcs)).await.unwrap();
     let told = async || anyhow::Ok(cluster.nodes[0].get("/why").await?.json()["retrying"].to_string());
     let named = until(2 * PATIENCE, "both slots with their causes", async || {
         let told = told().await?;
@@ -150,9 +150,9 @@ async fn a_slot_that_cannot_be_created_is_told() {
 /// with 0 immediately (P260). Unknown slots are dropped, but not in pause (P266). Slots in
 /// `ignore_slots` are kept (P265).
 #[tokio::test]
-async fn slots_of_nobody_are_dropped_in_time() {
+async fn slots_without_an_owner_are_dropped_in_time() {
     let dcs = json!({"member_slots_ttl": "30s", "ignore_slots": [{"name": "theirs", "type": "physical"}]});
-    let cluster = Cluster::healthy(Spec::new(Program::tested(), 3).dcs(&dcs)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::new(HaProgram::tested(), 3).dcs(&dcs)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (gone, stays) = (replicas[0], replicas[1]);
     let make = |name: &str| format!("select pg_create_physical_replication_slot('{name}')");

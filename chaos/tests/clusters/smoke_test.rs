@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 use tokio::task::JoinSet;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-async fn switch(from: &Node, to: &Node) -> (u16, String) {
+async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
     let answer = from.send("POST", "/switchover", &json!({"leader": from.name, "candidate": to.name})).await;
     let answer = answer.unwrap();
     (answer.status, answer.body)
 }
 
-async fn wait_primary(cluster: &Cluster, node: &Node) {
+async fn wait_primary(cluster: &Cluster, node: &ClusterNode) {
     let primary = until(PATIENCE, "a primary for clients", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });

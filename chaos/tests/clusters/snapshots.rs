@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use chaos::cluster::disk::FileSystem;
-use chaos::{Cluster, Program, Spec, until};
+use chaos::{Cluster, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{
@@ -21,8 +21,9 @@ async fn cluster(system: FileSystem) -> Option<Cluster> {
         println!("snapshots on {system:?} ARE NOT TESTED HERE: {why:#}");
         return None;
     }
-    let spec =
-        Spec::new(Program::Matriarch, 3).local(&users()).local(&json!({"matriarch": {"rewind": "snapshot"}}));
+    let spec = Spec::new(HaProgram::Matriarch, 3)
+        .local(&users())
+        .local(&json!({"matriarch": {"rewind": "snapshot"}}));
     Some(Cluster::healthy(Spec { volumes: Some(system), ..spec }).await.unwrap())
 }
 

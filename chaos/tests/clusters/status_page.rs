@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use chaos::cluster::packages::{self, Need};
+use chaos::cluster::packages::{self, RequiredProgram};
 use chaos::cluster::setup::python_with;
 use chaos::{Cluster, Spec};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(240);
 
 #[tokio::test]
 async fn the_page_follows_a_failover_and_switches_over() {
-    let chromium = packages::get("chromium", Need::Chromium).unwrap();
+    let chromium = packages::get("chromium", RequiredProgram::Chromium).unwrap();
     let python = python_with("playwright", "1.66.1").await.unwrap();
     let cluster = Cluster::healthy(Spec::tested(3).local(&users())).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();

@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// pg_rewind (P217). The third node follows without a restart (P238). `history` has a new row
 /// (P027, P077), and `failover` is `{}` (P030).
 #[tokio::test]
-async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_nobody_else() {
+async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_no_other_member() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let [candidate, third] = replicas[..] else { panic!("three nodes have two replicas") };

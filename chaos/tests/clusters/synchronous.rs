@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chaos::cluster::spec::REPLICATION_PASSWORD;
 use chaos::workload::verified::nothing_is_lost;
-use chaos::{Cluster, Lent, Node, Program, Shared, Spec, Workload, until};
+use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -18,11 +18,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(5);
 
-static CLUSTER: Shared = Shared::new(|| Spec::new(Program::Matriarch, 3));
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::new(HaProgram::Matriarch, 3));
 
 /// Borrows the cluster and sets the mode. Waits until the sync key contains this number of
 /// standbys.
-async fn lend(mode: &Value, standbys: usize) -> Lent {
+async fn lend(mode: &Value, standbys: usize) -> BorrowedCluster {
     let cluster = CLUSTER.lend().await.unwrap();
     let mut patch = json!({
         "synchronous_mode": null, "synchronous_mode_strict": null, "synchronous_node_count": null,
@@ -73,12 +73,12 @@ async fn under_writes(cluster: &Cluster) -> Workload {
     workload
 }
 
-fn named<'a>(cluster: &'a Cluster, name: &str) -> &'a Node {
+fn named<'a>(cluster: &'a Cluster, name: &str) -> &'a ClusterNode {
     cluster.nodes.iter().find(|node| node.name == name).unwrap()
 }
 
 /// True if there is no leader for longer than a lease.
-async fn nobody_leads(cluster: &Cluster) -> bool {
+async fn has_no_leader(cluster: &Cluster) -> bool {
     let ttl = cluster.ttl();
     let led = until(ttl + Duration::from_secs(4), "no", async || Ok(cluster.leader().await.map(|_| ())));
     led.await.is_err()
@@ -133,7 +133,7 @@ async fn a_lost_standby_is_replaced_and_the_last_one_leaves_the_leader_alone() {
     for name in [&first[0], &second[0]] {
         named(&cluster, name).start().unwrap();
     }
-    assert!(nobody_leads(&cluster).await, "one that lacks commits was promoted\n{}", cluster.report());
+    assert!(has_no_leader(&cluster).await, "one that lacks commits was promoted\n{}", cluster.report());
     leader.start().unwrap();
     assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
     nothing_is_lost(&cluster, workload).await.unwrap();
@@ -166,7 +166,7 @@ async fn strict_commits_wait_for_a_standby() {
 
 /// Counts the rows with `psql` as a normal user. Returns the count, or the error if the login is
 /// refused.
-async fn rows_for_a_client(cluster: &Cluster, of: &Node) -> anyhow::Result<Result<String, String>> {
+async fn rows_for_a_client(cluster: &Cluster, of: &ClusterNode) -> anyhow::Result<Result<String, String>> {
     let mut psql = Command::new(cluster.tools.postgres.join("psql"));
     psql.args(["-h", &of.postgres.ip().to_string(), "-p", &of.postgres.port().to_string()])
         .args(["-U", "reader", "-d", "postgres", "-XAtc", "select count(*) from unseen"])
@@ -178,7 +178,7 @@ async fn rows_for_a_client(cluster: &Cluster, of: &Node) -> anyhow::Result<Resul
 
 /// A commit waits on a leader without standbys, and then the postmaster is killed. Returns the
 /// leader after its server has restarted, and the old timeline.
-async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&Node, u32) {
+async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) {
     let (leader, mut replicas) = cluster.roles().await.unwrap();
     for sql in [
         "drop table if exists unseen",
@@ -201,7 +201,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&Node, u32) {
             format!("select count(*) from pg_stat_replication where application_name = '{}'", replica.name);
         cluster.wait_answer(leader, &streams, "0", PATIENCE).await.unwrap();
     }
-    let session = chaos::cluster::sql::Session::open(leader.postgres, PATIENCE).await.unwrap();
+    let session = chaos::cluster::sql::SqlSession::open(leader.postgres, PATIENCE).await.unwrap();
     let waits = until(PATIENCE, "a commit that waits", async || {
         let sql = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
         Ok((leader.cell(sql).await? == "1").then_some(()))
@@ -226,7 +226,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&Node, u32) {
 /// cannot read this commit until a standby has it, or until an operator switches strict mode off
 /// (F122).
 #[tokio::test]
-async fn after_a_crash_nobody_reads_what_no_standby_has() {
+async fn after_a_crash_no_client_reads_unreplicated_rows() {
     let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
     let cluster = lend(&strict, 1).await;
     let (leader, timeline) = crashed_while_a_commit_waits(&cluster).await;
@@ -284,7 +284,7 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
     leader.kill();
     named(&cluster, &standbys[0]).kill_postmaster();
     named(&cluster, &standbys[0]).kill();
-    assert!(nobody_leads(&cluster).await, "one without a quorum was promoted\n{}", cluster.report());
+    assert!(has_no_leader(&cluster).await, "one without a quorum was promoted\n{}", cluster.report());
     named(&cluster, &standbys[0]).start().unwrap();
     cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
     leader.start().unwrap();
@@ -294,7 +294,7 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
 /// The leader key is deleted while the leader's daemon is frozen, so its Postgres still accepts
 /// writes. Standbys that vote for the new leader no longer confirm these writes (F78).
 #[tokio::test]
-async fn what_is_written_beyond_a_deleted_key_is_not_acknowledged_by_a_quorum() {
+async fn writes_after_a_deleted_leader_key_are_not_acknowledged_by_a_quorum() {
     let cluster = lend(&json!({"synchronous_mode": "quorum"}), 2).await;
     let workload = under_writes(&cluster).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
@@ -319,7 +319,7 @@ async fn what_is_written_beyond_a_deleted_key_is_not_acknowledged_by_a_quorum() 
 /// The health checks for synchronous and asynchronous standbys (P058, P059, P060, P061). A
 /// switchover is possible only to the synchronous standby (P088). Both ctl tools show the role.
 #[tokio::test]
-async fn a_switchover_goes_to_the_synchronous_standby_and_everybody_shows_it() {
+async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it() {
     let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
     let workload = under_writes(&cluster).await;
     let standbys = wait_standbys(&cluster, 1).await;
@@ -364,7 +364,7 @@ async fn a_switchover_goes_to_the_synchronous_standby_and_everybody_shows_it() {
 /// `synchronous_standby_names` applies again (P033, P256). A manual failover to an asynchronous
 /// member works (P092, P255).
 #[tokio::test]
-async fn switched_off_the_operators_own_list_is_back() {
+async fn turning_synchronous_mode_off_restores_the_operators_list() {
     let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     let standbys = wait_standbys(&cluster, 1).await;
@@ -394,7 +394,7 @@ async fn switched_off_the_operators_own_list_is_back() {
 /// Another program streams with a member's name but without its slot. The leader ends its
 /// connection (F133).
 #[tokio::test]
-async fn a_stranger_under_a_members_name_is_ended() {
+async fn a_foreign_walsender_with_a_members_name_is_terminated() {
     let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
     let standbys = wait_standbys(&cluster, 1).await;
     let (leader, _) = cluster.roles().await.unwrap();

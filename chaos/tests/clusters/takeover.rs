@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chaos::cluster::spec::{REPLICATION_PASSWORD, SUPERUSER_PASSWORD};
-use chaos::{Cluster, Node, Program, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
-use crate::methods::{as_operator, shared};
+use crate::custom_methods::{as_operator, shared};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Failing work is shown after a minute.
@@ -41,7 +41,7 @@ async fn beside_a_server(spec: Spec, roles: &str) -> (Cluster, Option<i32>) {
     (cluster, postmaster)
 }
 
-async fn leads(cluster: &Cluster, node: &Node) {
+async fn leads(cluster: &Cluster, node: &ClusterNode) {
     let leads = until(PATIENCE, "the server as the leader's", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });
@@ -90,7 +90,7 @@ async fn a_role_without_replication_ends_no_writes() {
 /// say what the node waits for.
 #[tokio::test]
 async fn a_store_that_is_away_at_the_first_start_ends_no_writes() {
-    let (cluster, postmaster) = beside_a_server(Spec::new(Program::Matriarch, 1), "").await;
+    let (cluster, postmaster) = beside_a_server(Spec::new(HaProgram::Matriarch, 1), "").await;
     let node = &cluster.nodes[0];
     cluster.store.freeze().unwrap();
     node.start().unwrap();
@@ -131,7 +131,7 @@ fn point(link: &Path, to: &Path) {
 /// second host another server runs at that path. The copy must use its own directory.
 #[tokio::test]
 async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
-    let cluster = Cluster::in_slot(Spec::new(Program::Matriarch, 2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     // Both hosts have this path. Here it is a link, which changes before the second node starts.
     let place = shared(&cluster, "lib").join("main");

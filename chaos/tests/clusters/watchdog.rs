@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chaos::{Cluster, Node, Spec, until};
+use chaos::{Cluster, ClusterNode, Spec, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -16,15 +16,15 @@ use serde_json::json;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A pipe that records each byte written to it, with its time.
-struct Device {
+struct WatchdogDevice {
     path: PathBuf,
     noted: Arc<Mutex<Vec<(u8, Moment)>>>,
     end: File,
 }
 
-impl Device {
+impl WatchdogDevice {
     /// Creates the watchdog device of a node and makes it required.
-    fn of(node: &Node) -> Self {
+    fn of(node: &ClusterNode) -> Self {
         let path = node.dir.join("watchdog");
         assert!(Command::new("mkfifo").args(["-m", "666"]).arg(&path).status().unwrap().success());
         // Open it for reading and writing, so that the pipe stays open.
@@ -59,18 +59,18 @@ impl Device {
     }
 }
 
-impl Drop for Device {
+impl Drop for WatchdogDevice {
     fn drop(&mut self) {
         let _ = std::io::Write::write_all(&mut self.end, b"X");
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-fn require(node: &Node, device: &std::path::Path) {
+fn require(node: &ClusterNode, device: &std::path::Path) {
     node.edit(&json!({"watchdog": {"mode": "required", "driver": "testing", "device": device}})).unwrap();
 }
 
-async fn metric(node: &Node, name: &str) -> f64 {
+async fn metric(node: &ClusterNode, name: &str) -> f64 {
     let page = node.get("/metrics").await.unwrap().body;
     let line =
         page.lines().find(|line| line.starts_with(&format!("{name}{{"))).unwrap_or_else(|| panic!("{page}"));
@@ -83,10 +83,10 @@ async fn metric(node: &Node, name: &str) -> f64 {
 #[tokio::test]
 async fn only_a_leader_that_holds_its_lease_pings() {
     let cluster = Cluster::in_slot(Spec::tested(3)).await.unwrap();
-    let devices: Vec<Device> = cluster.nodes.iter().map(Device::of).collect();
-    cluster.nodes.iter().try_for_each(Node::start).unwrap();
+    let devices: Vec<WatchdogDevice> = cluster.nodes.iter().map(WatchdogDevice::of).collect();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
-    let of = |node: &Node| devices.iter().find(|device| device.path.starts_with(&node.dir)).unwrap();
+    let of = |node: &ClusterNode| devices.iter().find(|device| device.path.starts_with(&node.dir)).unwrap();
     let device = of(leader);
     device.wait(&cluster, "pings", |text| text.ends_with("111")).await;
     let ttl = cluster.ttl().as_secs();
@@ -144,8 +144,8 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     let [barred, rest @ ..] = &cluster.nodes[..] else { panic!("three nodes") };
     let missing = barred.dir.join("missing");
     require(barred, &missing);
-    let _devices: Vec<Device> = rest.iter().map(Device::of).collect();
-    cluster.nodes.iter().try_for_each(Node::start).unwrap();
+    let _devices: Vec<WatchdogDevice> = rest.iter().map(WatchdogDevice::of).collect();
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
     assert_ne!(leader.name, barred.name);
     let told = until(PATIENCE, "the complaint", async || {
@@ -163,7 +163,7 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     assert_eq!(next.name, other.name);
 
     // When its watchdog device exists, the node may lead.
-    let device = Device::of(barred);
+    let device = WatchdogDevice::of(barred);
     barred.signal(Signal::HUP);
     let allowed = until(PATIENCE, "the end of the complaint", async || {
         Ok(barred.get("/patroni").await?.json().get("watchdog_failed").is_none().then_some(()))

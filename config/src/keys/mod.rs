@@ -4,11 +4,11 @@
 mod dynamic;
 mod node_file;
 
-use crate::value_type::Kind;
+use crate::value_type::ValueType;
 
 /// Where a key is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum KeyScope {
     /// Only in the node's file.
     Local,
     /// Only in the dynamic configuration (and `bootstrap.dcs`).
@@ -19,7 +19,7 @@ pub(crate) enum Reach {
 
 /// The effect of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Acts {
+pub(crate) enum KeyEffect {
     /// It works as described.
     Now,
     /// It has no effect yet. A warning is printed.
@@ -30,35 +30,35 @@ pub(crate) enum Acts {
 
 /// One key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Key {
+pub(crate) struct ConfigKey {
     /// The path with dots. `*` stands for any name.
     pub(crate) path: &'static str,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ValueType,
     /// The default as an operator would write it. Empty if there is none.
     pub(crate) default: &'static str,
     /// The description, one sentence.
     pub(crate) says: &'static str,
-    pub(crate) reach: Reach,
-    pub(crate) acts: Acts,
+    pub(crate) reach: KeyScope,
+    pub(crate) acts: KeyEffect,
 }
 
-impl Key {
+impl ConfigKey {
     const fn new(
-        reach: Reach,
+        reach: KeyScope,
         path: &'static str,
-        kind: Kind,
+        kind: ValueType,
         default: &'static str,
         says: &'static str,
     ) -> Self {
-        Self { path, kind, default, says, reach, acts: Acts::Now }
+        Self { path, kind, default, says, reach, acts: KeyEffect::Now }
     }
 
     const fn later(self) -> Self {
-        Self { acts: Acts::Later, ..self }
+        Self { acts: KeyEffect::Later, ..self }
     }
 
     const fn never(self, why: &'static str) -> Self {
-        Self { acts: Acts::Never(why), ..self }
+        Self { acts: KeyEffect::Never(why), ..self }
     }
 
     pub(crate) fn matches(&self, path: &[&str]) -> bool {
@@ -73,12 +73,12 @@ impl Key {
 }
 
 /// All keys, in the order of the reference page.
-pub(crate) fn all() -> impl Iterator<Item = &'static Key> {
+pub(crate) fn all() -> impl Iterator<Item = &'static ConfigKey> {
     node_file::KEYS.iter().chain(dynamic::KEYS)
 }
 
 /// Finds the key at a path. Exact names take precedence over `*`.
-pub(crate) fn find(path: &[&str]) -> Option<&'static Key> {
+pub(crate) fn find(path: &[&str]) -> Option<&'static ConfigKey> {
     let found = |wild: bool| all().find(move |key| key.path.contains('*') == wild && key.matches(path));
     found(false).or_else(|| found(true))
 }

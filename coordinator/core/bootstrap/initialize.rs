@@ -7,14 +7,19 @@ use crate::bootstrap::{clean_up, found};
 use crate::decision::Decision;
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::{Control, Process};
+use crate::postgres::{ControlData, ProcessState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::system_id::mismatch;
 
 /// Decides while the lease is free. Returns `None` if the identifier in the store is correct, or if
 /// the server must be started first.
-pub fn decide(seen: &Observation, memory: &Memory, view: &ClusterView, control: Control) -> Option<Decision> {
+pub fn decide(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    control: ControlData,
+) -> Option<Decision> {
     if let Some(because) = mismatch(view, &control) {
         return Some(match memory.bootstrap.running {
             true => clean_up(seen, memory.clone()),
@@ -53,7 +58,7 @@ pub fn decide(seen: &Observation, memory: &Memory, view: &ClusterView, control: 
                 _ if is_named(seen, view) => write(),
                 // Let it start as a standby. Then it reports its WAL position, which helps the operator
                 // to choose a leader.
-                Process::Gone => None,
+                ProcessState::Gone => None,
                 _ => Some(Decision::wait(seen, memory.clone(), Reason::RecordsLost)),
             }
         }
@@ -70,7 +75,7 @@ fn is_named(seen: &Observation, view: &ClusterView) -> bool {
     })
 }
 
-fn was_standby(seen: &Observation, control: Control) -> bool {
+fn was_standby(seen: &Observation, control: ControlData) -> bool {
     match &seen.postgres.running {
         Some(running) => running.standby.is_some(),
         None => control.standby_signal,

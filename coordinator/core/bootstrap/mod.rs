@@ -10,10 +10,10 @@ use config::NodeName;
 use dcs::{ClusterView, Initialize, Member};
 
 use crate::decision::Decision;
-use crate::memory::{Intent, Memory};
-use crate::observation::{Asked, Bootstrap, LeaderKeyState, Observation};
+use crate::memory::{Memory, StopIntent};
+use crate::observation::{BootstrapPermission, LeaderKeyState, Observation, PeerReply};
 use crate::peers::{STALE, ask, unanswered};
-use crate::postgres::{Process, Unfinished};
+use crate::postgres::{ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -50,7 +50,7 @@ pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Dec
         Initialize::Absent if memory.bootstrap.cluster_exists => {
             Decision::wait(seen, memory, Reason::RecordsLost)
         }
-        Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap == Bootstrap::Initdb => {
+        Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap == BootstrapPermission::Initdb => {
             if let Some(member_with_data) = member_with_data(seen, &memory, view) {
                 let asked = ask(seen, unanswered(seen, view, seen.now - STALE));
                 memory.bootstrap.member_with_data = Some(member_with_data.clone());
@@ -99,7 +99,7 @@ fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> 
         return None;
     }
     let answer = |name: &NodeName| match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(Asked::Answered(_, answer)) => Some(answer),
+        Some(PeerReply::Answered(_, answer)) => Some(answer),
         _ => None,
     };
     let listed = |name: &NodeName| view.members.get(name).is_some_and(Member::has_data);
@@ -133,7 +133,7 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
             .clone()
             .map_or(Reason::ToxicData(Unfinished::Bootstrap), Reason::DataElsewhere),
     };
-    if seen.postgres.process != Process::Gone {
+    if seen.postgres.process != ProcessState::Gone {
         return step_down::stop(seen, memory, because, StopMode::Immediate);
     }
     if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Retire { .. })) {
@@ -151,7 +151,7 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
 /// There is a leader but no local data: clones a member.
 pub fn clone(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
     let view = seen.view();
-    if seen.postgres.process != Process::Gone {
+    if seen.postgres.process != ProcessState::Gone {
         if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::KillRemnants)) {
             let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
             return Decision::wait(seen, memory, because).wake_by(again);
@@ -186,7 +186,7 @@ pub fn reclone(
     }
     let (from, plain) = source(seen, &memory, &view, leader);
     let entry = match &memory.intent {
-        Some(Intent::Reinitialize { entry, .. }) => entry.clone(),
+        Some(StopIntent::Reinitialize { entry, .. }) => entry.clone(),
         _ => None,
     };
     let task = Task::Reclone { grounds, leader: leader.clone(), from, plain, entry };
@@ -198,7 +198,7 @@ pub fn reclone(
 fn source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> (NodeName, bool) {
     // An operator who asks for a copy of the leader gets one from its server, not from a backup
     // (P197).
-    let asked = matches!(memory.intent, Some(Intent::Reinitialize { from_leader: true, .. }));
+    let asked = matches!(memory.intent, Some(StopIntent::Reinitialize { from_leader: true, .. }));
     match asked || is_vouched_for(seen, view) {
         true => (leader.clone(), true),
         false => (preferred_source(seen, view, leader), false),

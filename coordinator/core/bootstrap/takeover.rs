@@ -10,9 +10,9 @@ use core::time::Duration;
 use crate::decision::Decision;
 use crate::memory::Memory;
 use crate::observation::{LeaderKeyState, Observation};
-use crate::postgres::{Data, Process};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
-use crate::reply::Reply;
+use crate::reply::RequestReply;
 use crate::step::Step;
 use crate::system_id;
 
@@ -26,7 +26,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if seen.requests.shutdown.is_some() {
         return Some(Decision::act(seen, memory.clone(), Reason::LeaveRunning, [Step::Exit { code: 0 }]));
     }
-    if let Data::Present(control) = &seen.data
+    if let DataDirState::Present(control) = &seen.data
         && let Some(because) = system_id::mismatch(&seen.view(), control)
     {
         return Some(wait(seen, memory, because));
@@ -37,7 +37,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
 
 /// Returns an obstacle other than a failed login.
 fn obstacle(seen: &Observation) -> Option<String> {
-    if seen.postgres.process == Process::Gone {
+    if seen.postgres.process == ProcessState::Gone {
         return Some(
             "it has ended: start it again, or restart matriarch, which then starts it itself".to_owned(),
         );
@@ -69,14 +69,15 @@ fn obstacle(seen: &Observation) -> Option<String> {
 
 fn wait(seen: &Observation, memory: &Memory, because: Reason) -> Decision {
     let why = because.to_string();
-    let told = seen.requests.open.iter().map(|request| Step::Answer(request.id, Reply::Refused(why.clone())));
+    let told =
+        seen.requests.open.iter().map(|request| Step::Answer(request.id, RequestReply::Refused(why.clone())));
     let told: Vec<Step> = told.collect();
     Decision::act(seen, memory.clone(), because, told).wake_by(seen.now + AGAIN)
 }
 
 /// Replaces any decision that would stop, restart or change such a server. Only writes to the store
 /// are allowed.
-pub fn restrain(seen: &Observation, before: Option<Memory>, decision: Decision) -> Decision {
+pub fn protect_running_server(seen: &Observation, before: Option<Memory>, decision: Decision) -> Decision {
     let Some(before) = before.filter(|_| !decision.steps.iter().all(spares_the_server)) else {
         return decision;
     };

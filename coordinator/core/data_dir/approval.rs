@@ -9,7 +9,7 @@ use core::time::Duration;
 use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
-pub use config::Right as Role;
+pub use config::UserRight;
 
 /// How far the wall clock may go back during a request before it counts as wrong.
 const SLIP: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ const SLIP: Duration = Duration::from_secs(2);
 /// Who must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Level {
+pub enum ApprovalLevel {
     /// No approval is needed.
     Auto,
     /// One named person, who types the three words that the target node shows.
@@ -29,7 +29,7 @@ pub enum Level {
 /// The requested action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Deed {
+pub enum ProtectedAction {
     /// Move a data directory to the quarantine.
     Retire,
     /// Put an entry of the quarantine back.
@@ -44,7 +44,7 @@ pub enum Deed {
     Lose,
 }
 
-impl Deed {
+impl ProtectedAction {
     /// All actions.
     pub const ALL: [Self; 6] =
         [Self::Retire, Self::Restore, Self::Purge, Self::Unprotect, Self::Forget, Self::Lose];
@@ -65,7 +65,7 @@ impl Deed {
 
 /// WAL that only this directory has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unique {
+pub enum WalAtRisk {
     /// None; other copies have all of it.
     Nothing,
     /// WAL without acknowledged commits.
@@ -78,7 +78,7 @@ pub enum Unique {
 
 /// The data that the action affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stakes {
+pub struct AffectedData {
     /// True if the data belongs to the leader.
     pub leader: bool,
     /// Verified copies that remain. `None` if they could not be counted.
@@ -86,35 +86,38 @@ pub struct Stakes {
     /// Number of copies that must remain.
     pub min_copies: u32,
     /// WAL that only this directory has.
-    pub unique: Unique,
+    pub unique: WalAtRisk,
 }
 
 /// Returns who must agree to this action.
 #[must_use]
-pub fn level(deed: Deed, stakes: &Stakes) -> Level {
+pub fn level(deed: ProtectedAction, stakes: &AffectedData) -> ApprovalLevel {
     match deed {
         // One person is enough if other copies have all of the data, which `weigh` has checked.
-        Deed::Purge if stakes.unique == Unique::Nothing => return Level::Confirm,
-        Deed::Purge | Deed::Unprotect | Deed::Forget | Deed::Lose => return Level::TwoPerson,
-        Deed::Retire | Deed::Restore => {}
+        ProtectedAction::Purge if stakes.unique == WalAtRisk::Nothing => return ApprovalLevel::Confirm,
+        ProtectedAction::Purge
+        | ProtectedAction::Unprotect
+        | ProtectedAction::Forget
+        | ProtectedAction::Lose => return ApprovalLevel::TwoPerson,
+        ProtectedAction::Retire | ProtectedAction::Restore => {}
     }
     let last = stakes.copies.is_none_or(|copies| copies == 0);
     let by_unique = match stakes.unique {
-        Unique::PossiblyAcknowledged | Unique::Unknown => Level::TwoPerson,
-        Unique::Unacknowledged => Level::Confirm,
-        Unique::Nothing => Level::Auto,
+        WalAtRisk::PossiblyAcknowledged | WalAtRisk::Unknown => ApprovalLevel::TwoPerson,
+        WalAtRisk::Unacknowledged => ApprovalLevel::Confirm,
+        WalAtRisk::Nothing => ApprovalLevel::Auto,
     };
     let by_copies = match stakes.copies {
-        _ if stakes.leader || last => Level::TwoPerson,
-        Some(copies) if copies >= stakes.min_copies => Level::Auto,
-        _ => Level::Confirm,
+        _ if stakes.leader || last => ApprovalLevel::TwoPerson,
+        Some(copies) if copies >= stakes.min_copies => ApprovalLevel::Auto,
+        _ => ApprovalLevel::Confirm,
     };
     by_unique.max(by_copies)
 }
 
 /// A user whose password or certificate was checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct VerifiedUser {
     /// The configured user. `None` for the shared login (`restapi.authentication`).
     pub name: Option<String>,
     /// True for a program.
@@ -123,7 +126,7 @@ pub struct Identity {
     #[serde(default)]
     pub owner: Option<String>,
     /// The user's role.
-    pub role: Role,
+    pub role: UserRight,
 }
 
 /// One reading of the node's clocks.
@@ -139,9 +142,9 @@ pub struct Clocks {
 
 /// Identifies an action. An approval is valid only for an equal subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
+pub struct ApprovalSubject {
     /// The action.
-    pub deed: Deed,
+    pub deed: ProtectedAction,
     /// The node or the cluster.
     pub place: String,
     /// The directory or entry, with device and inode.
@@ -150,15 +153,15 @@ pub struct Subject {
 
 /// A request, stored on the target node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct ApprovalRequest {
     /// Random number that is used once.
     pub ticket: u128,
     /// The requested action.
-    pub subject: Subject,
+    pub subject: ApprovalSubject,
     /// Who must agree.
-    pub level: Level,
+    pub level: ApprovalLevel,
     /// The user who asks.
-    pub requester: Identity,
+    pub requester: VerifiedUser,
     /// The reason.
     pub reason: String,
     /// The three words that the target node shows.
@@ -177,16 +180,16 @@ pub struct Approval {
     /// Ticket of the request.
     pub ticket: u128,
     /// The action as the user saw it.
-    pub subject: Subject,
+    pub subject: ApprovalSubject,
     /// The user who approves.
-    pub by: Identity,
+    pub by: VerifiedUser,
     /// The words that the user typed.
     pub words: String,
 }
 
 /// Why an action is not allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Denial {
+pub enum ApprovalDenial {
     /// The role of the requester is read-only.
     MayNotAsk,
     /// The request needs two people, but it came from the shared login.
@@ -219,7 +222,7 @@ pub enum Denial {
     WrongWords,
 }
 
-impl fmt::Display for Denial {
+impl fmt::Display for ApprovalDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::MayNotAsk => "this user may only look: ask as one with the role operate or approve",
@@ -257,60 +260,64 @@ impl fmt::Display for Denial {
 ///
 /// # Errors
 /// The first missing condition.
-pub fn judge(request: &Request, approval: Option<&Approval>, now: &Clocks) -> Result<(), Denial> {
-    if request.requester.role < Role::Operate {
-        return Err(Denial::MayNotAsk);
+pub fn judge(
+    request: &ApprovalRequest,
+    approval: Option<&Approval>,
+    now: &Clocks,
+) -> Result<(), ApprovalDenial> {
+    if request.requester.role < UserRight::Operate {
+        return Err(ApprovalDenial::MayNotAsk);
     }
     if request.spent {
-        return Err(Denial::Spent);
+        return Err(ApprovalDenial::Spent);
     }
     in_time(request, now)?;
-    if request.level == Level::Auto {
+    if request.level == ApprovalLevel::Auto {
         return Ok(());
     }
-    if request.level == Level::TwoPerson && request.requester.name.is_none() {
-        return Err(Denial::NobodyAsks);
+    if request.level == ApprovalLevel::TwoPerson && request.requester.name.is_none() {
+        return Err(ApprovalDenial::NobodyAsks);
     }
-    if request.level == Level::TwoPerson && request.reason.trim().is_empty() {
-        return Err(Denial::NoReason);
+    if request.level == ApprovalLevel::TwoPerson && request.reason.trim().is_empty() {
+        return Err(ApprovalDenial::NoReason);
     }
-    let approval = approval.ok_or(Denial::Missing)?;
+    let approval = approval.ok_or(ApprovalDenial::Missing)?;
     if approval.ticket != request.ticket {
-        return Err(Denial::Forged);
+        return Err(ApprovalDenial::Forged);
     }
     if approval.subject != request.subject {
-        return Err(Denial::OtherSubject);
+        return Err(ApprovalDenial::OtherSubject);
     }
     let by = &approval.by;
     if by.name.is_none() {
-        return Err(Denial::Nameless);
+        return Err(ApprovalDenial::Nameless);
     }
     if by.automation {
-        return Err(Denial::Automation);
+        return Err(ApprovalDenial::Automation);
     }
     match request.level {
-        Level::Auto | Level::Confirm => {
-            if by.role < Role::Operate {
-                return Err(Denial::MayNotApprove);
+        ApprovalLevel::Auto | ApprovalLevel::Confirm => {
+            if by.role < UserRight::Operate {
+                return Err(ApprovalDenial::MayNotApprove);
             }
             if request.words.is_empty() || approval.words != request.words {
-                return Err(Denial::WrongWords);
+                return Err(ApprovalDenial::WrongWords);
             }
         }
-        Level::TwoPerson => {
-            if by.role < Role::Approve {
-                return Err(Denial::MayNotApprove);
+        ApprovalLevel::TwoPerson => {
+            if by.role < UserRight::Approve {
+                return Err(ApprovalDenial::MayNotApprove);
             }
             let requester = &request.requester;
             if by.name == requester.name || by.name == requester.owner {
-                return Err(Denial::Own);
+                return Err(ApprovalDenial::Own);
             }
         }
     }
     Ok(())
 }
 
-fn in_time(request: &Request, now: &Clocks) -> Result<(), Denial> {
+fn in_time(request: &ApprovalRequest, now: &Clocks) -> Result<(), ApprovalDenial> {
     lasts(&request.asked, request.lasts, now)
 }
 
@@ -318,17 +325,17 @@ fn in_time(request: &Request, now: &Clocks) -> Result<(), Denial> {
 ///
 /// # Errors
 /// Why it has ended, or why this is unknown.
-pub fn lasts(since: &Clocks, span: Duration, now: &Clocks) -> Result<(), Denial> {
+pub fn lasts(since: &Clocks, span: Duration, now: &Clocks) -> Result<(), ApprovalDenial> {
     if now.boot != since.boot {
-        return Err(Denial::Restarted);
+        return Err(ApprovalDenial::Restarted);
     }
     let back = i64::try_from(SLIP.as_secs()).unwrap_or(0);
     if now.moment < since.moment || now.wall < since.wall.saturating_sub(back) {
-        return Err(Denial::ClockSetBack);
+        return Err(ApprovalDenial::ClockSetBack);
     }
     let age = now.wall.saturating_sub(since.wall).max(0).unsigned_abs();
     if now.moment.since(since.moment) > span || age > span.as_secs() {
-        return Err(Denial::Expired);
+        return Err(ApprovalDenial::Expired);
     }
     Ok(())
 }

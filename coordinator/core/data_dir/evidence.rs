@@ -8,7 +8,7 @@ use core::time::Duration;
 use config::NodeName;
 use dcs::{Epoch, Initialize, Lsn, Moment, SystemId, Timeline};
 
-use crate::data_dir::refusal::Refusal;
+use crate::data_dir::refusal::RemovalRefusal;
 use crate::task::RemovalReason;
 
 /// Maximum age of a piece of evidence when it is used.
@@ -20,30 +20,30 @@ pub struct Evidence {
     /// Time of this check.
     pub now: Moment,
     /// The directory (proof 1).
-    pub directory: Directory,
+    pub directory: DataDirEvidence,
     /// The processes that use it (proof 2).
-    pub usage: Usage,
+    pub usage: DataDirUsage,
     /// The present leader (proof 3).
-    pub leadership: Option<Leadership>,
+    pub leadership: Option<LeaderEvidence>,
     /// The verified copy that replaces it. `None` if there is no copy yet.
-    pub copy: Option<Copy>,
+    pub copy: Option<VerifiedCopy>,
     /// The cluster-wide lock for work on data directories (proof 4). `None` if the store was not
     /// asked.
-    pub turn: Option<Turn>,
+    pub turn: Option<ClusterLockState>,
     /// WAL that may exist only here (proof 5). `None` if this is unknown.
-    pub content: Option<Content>,
+    pub content: Option<WalEvidence>,
     /// Free space for the replacement (proof 6). `None` if this is unknown.
-    pub room: Option<Room>,
+    pub room: Option<SpaceEvidence>,
     /// What the store knows of the cluster, for an unfinished bootstrap. `None` if it did not
     /// answer.
-    pub registered: Option<Registered>,
+    pub registered: Option<RegisteredCluster>,
     /// Why the directory should go, and the settings that may forbid it (proof 7).
-    pub permission: Permission,
+    pub permission: RemovalSettings,
 }
 
 /// A complete, verified copy that will replace the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copy {
+pub struct VerifiedCopy {
     /// System identifier of the copy.
     pub system_id: SystemId,
     /// Timeline of the copy.
@@ -56,7 +56,7 @@ pub struct Copy {
 
 /// The cluster-wide lock in the store: only one member at a time may work on a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct ClusterLockState {
     /// The holder and its task, as written in the store.
     pub holder: String,
     /// True if this node holds the lock, under a lease that it renews.
@@ -67,7 +67,7 @@ pub struct Turn {
 
 /// The identity of the cluster in the store, from a linearizable read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Registered {
+pub struct RegisteredCluster {
     /// Time of the read.
     pub at: Moment,
     /// Value of the `initialize` key.
@@ -76,13 +76,13 @@ pub struct Registered {
 
 /// The configured data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Directory {
+pub struct DataDirEvidence {
     /// Time when it was examined.
     pub at: Moment,
     /// The path, for messages.
     pub path: String,
     /// What the path points to.
-    pub kind: Kind,
+    pub kind: PathKind,
     /// True for the root of the file system, a home directory or a system directory.
     pub precious: bool,
     /// Device and inode when the move was decided. `None` if the directory did not exist then.
@@ -101,7 +101,7 @@ pub struct Directory {
 
 /// What a path points to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum PathKind {
     /// A directory: the path is absolute, and its last part is not a link.
     Directory,
     /// A relative path.
@@ -114,7 +114,7 @@ pub enum Kind {
 
 /// The processes that use the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Usage {
+pub struct DataDirUsage {
     /// Last time when no Postgres process was found. `None` if one was found or the check failed.
     pub nobody_seen: Option<Moment>,
     /// True if `postmaster.pid` names a running process that may be Postgres.
@@ -125,7 +125,7 @@ pub struct Usage {
 
 /// The present leader, from two linearizable reads of the store and one answer of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leadership {
+pub struct LeaderEvidence {
     /// Name of this node.
     pub me: NodeName,
     /// The member that holds the leader key.
@@ -155,7 +155,7 @@ pub struct LeaderAnswer {
 
 /// Why the directory should go, and the settings that may forbid it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Permission {
+pub struct RemovalSettings {
     /// The reason to move it.
     pub grounds: RemovalReason,
     /// Value of `remove_data_directory_on_rewind_failure`.
@@ -175,20 +175,20 @@ pub struct Permission {
     pub loss_agreed: bool,
 }
 
-pub fn fresh(evidence: &Evidence, at: Moment, what: &'static str) -> Result<(), Refusal> {
+pub fn fresh(evidence: &Evidence, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
     is_fresh(evidence.now, at, what)
 }
 
-pub fn is_fresh(now: Moment, at: Moment, what: &'static str) -> Result<(), Refusal> {
+pub fn is_fresh(now: Moment, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
     if at > now || now.since(at) > FRESH {
-        return Err(Refusal::Stale(what));
+        return Err(RemovalRefusal::Stale(what));
     }
     Ok(())
 }
 
 /// Free space for the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct SpaceEvidence {
     /// Time when it was measured.
     pub at: Moment,
     /// Bytes that this user can write on the quarantine's file system.
@@ -201,7 +201,7 @@ pub struct Room {
 
 /// The WAL in the directory, and the leader's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Content {
+pub struct WalEvidence {
     /// Time when it was examined.
     pub at: Moment,
     /// True if a rewind has begun to overwrite it. It was checked before, and the unique WAL was
@@ -216,14 +216,14 @@ pub struct Content {
     /// Its earlier timelines and the positions where it left them, ascending.
     pub switches: Vec<(Timeline, Lsn)>,
     /// The leader's history. `None` if it was not read.
-    pub leaders: Option<Leaders>,
+    pub leaders: Option<LeaderTimelines>,
     /// What commits wait for.
-    pub promise: Promise,
+    pub promise: CommitGuarantee,
 }
 
 /// The history of the leader's server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaders {
+pub struct LeaderTimelines {
     /// Name of the leader.
     pub member: NodeName,
     /// Time of the read, after the local directory was examined.
@@ -238,7 +238,7 @@ pub struct Leaders {
 
 /// What a commit waits for before it is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promise {
+pub enum CommitGuarantee {
     /// No standby.
     Asynchronous,
     /// Synchronous standbys.
@@ -250,35 +250,35 @@ pub enum Promise {
 }
 
 /// Like proof 3, but this node may be the leader too.
-pub fn somebody_leads(
-    found: Option<&Leadership>,
+pub fn has_confirmed_leader(
+    found: Option<&LeaderEvidence>,
     ours: Option<SystemId>,
     now: Moment,
-) -> Result<(), Refusal> {
-    let Some(found) = found else { return Err(Refusal::LeaderUnknown) };
+) -> Result<(), RemovalRefusal> {
+    let Some(found) = found else { return Err(RemovalRefusal::LeaderUnknown) };
     is_fresh(now, found.at, "the look at who leads")?;
-    let Some(answer) = found.answer else { return Err(Refusal::LeaderSilent(found.leader.clone())) };
+    let Some(answer) = found.answer else { return Err(RemovalRefusal::LeaderSilent(found.leader.clone())) };
     is_fresh(now, answer.at, "the leader's answer")?;
     if !answer.leads {
-        return Err(Refusal::LeaderReadOnly(found.leader.clone()));
+        return Err(RemovalRefusal::LeaderReadOnly(found.leader.clone()));
     }
     if found.cluster != Some(answer.system_id) || ours.is_some_and(|id| id != answer.system_id) {
-        return Err(Refusal::OtherCluster(found.leader.clone()));
+        return Err(RemovalRefusal::OtherCluster(found.leader.clone()));
     }
     if found.second != Some(found.first) {
-        return Err(Refusal::LeaderChanged);
+        return Err(RemovalRefusal::LeaderChanged);
     }
     Ok(())
 }
 
 /// Proof 4, for the cluster: this node holds the cluster-wide lock.
-pub fn alone_at_it(turn: Option<&Turn>, now: Moment) -> Result<(), Refusal> {
-    let Some(turn) = turn else { return Err(Refusal::NoTurn) };
+pub fn holds_cluster_lock(turn: Option<&ClusterLockState>, now: Moment) -> Result<(), RemovalRefusal> {
+    let Some(turn) = turn else { return Err(RemovalRefusal::NoTurn) };
     if !turn.is_ours {
-        return Err(Refusal::TurnOfAnother(turn.holder.clone()));
+        return Err(RemovalRefusal::TurnOfAnother(turn.holder.clone()));
     }
     if now >= turn.until {
-        return Err(Refusal::TurnIsOver);
+        return Err(RemovalRefusal::TurnIsOver);
     }
     Ok(())
 }

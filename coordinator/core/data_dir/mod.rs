@@ -15,21 +15,24 @@ mod tests;
 
 use dcs::Initialize;
 
-use crate::data_dir::evidence::{alone_at_it, fresh, somebody_leads};
+use crate::data_dir::evidence::{fresh, has_confirmed_leader, holds_cluster_lock};
 use crate::task::RemovalReason;
 pub use evidence::{
-    Content, Copy, Directory, Evidence, FRESH, Kind, LeaderAnswer, Leaders, Leadership, Permission, Promise,
-    Registered, Room, Turn, Usage,
+    ClusterLockState, CommitGuarantee, DataDirEvidence, DataDirUsage, Evidence, FRESH, LeaderAnswer,
+    LeaderEvidence, LeaderTimelines, PathKind, RegisteredCluster, RemovalSettings, SpaceEvidence,
+    VerifiedCopy, WalEvidence,
 };
-pub use other_copies::{Backup, Copies, Member, remain};
-pub use purge::{Entry, Leave, Obstacle, Purge, judge_purge, judge_restore, weigh};
-pub use refusal::Refusal;
-pub use unreplicated::Unique;
+pub use other_copies::{BackupCopy, Copies, MemberCopy, remain};
+pub use purge::{
+    PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, judge_purge, judge_restore, weigh,
+};
+pub use refusal::RemovalRefusal;
+pub use unreplicated::UnreplicatedWal;
 
 /// Checks if the directory may be moved to the quarantine. Returns the first missing proof.
-pub fn judge(evidence: &Evidence) -> Result<(), Refusal> {
+pub fn judge(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     right_directory(evidence)?;
-    nobody_uses_it(evidence)?;
+    is_unused(evidence)?;
     permitted(evidence)?;
     if evidence.permission.grounds == RemovalReason::UnfinishedBootstrap {
         // An unfinished bootstrap has served no clients, so it holds no acknowledged commits. If
@@ -38,7 +41,7 @@ pub fn judge(evidence: &Evidence) -> Result<(), Refusal> {
         if evidence.leadership.is_none() && evidence.copy.is_none() {
             return Ok(());
         }
-        somebody_else_leads(evidence)?;
+        has_other_leader(evidence)?;
         return copy_belongs(evidence);
     }
     if evidence.permission.grounds == RemovalReason::PointInTime {
@@ -46,145 +49,145 @@ pub fn judge(evidence: &Evidence) -> Result<(), Refusal> {
         // cluster, so only its leader may do this.
         leads_itself(evidence)?;
         free_space::fits(evidence)?;
-        return alone_at_it(evidence.turn.as_ref(), evidence.now);
+        return holds_cluster_lock(evidence.turn.as_ref(), evidence.now);
     }
-    somebody_else_leads(evidence)?;
+    has_other_leader(evidence)?;
     copy_belongs(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
     free_space::fits(evidence)?;
-    alone_at_it(evidence.turn.as_ref(), evidence.now)
+    holds_cluster_lock(evidence.turn.as_ref(), evidence.now)
 }
 
 /// Checks if a repair may overwrite WAL that only this directory has, after a copy was made.
 /// Nothing is moved, so only the proofs about the leader, the WAL and the lock are needed.
-pub fn judge_repair(evidence: &Evidence) -> Result<(), Refusal> {
-    somebody_else_leads(evidence)?;
+pub fn judge_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+    has_other_leader(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
-    alone_at_it(evidence.turn.as_ref(), evidence.now)
+    holds_cluster_lock(evidence.turn.as_ref(), evidence.now)
 }
 
 /// Proof 1: it is the configured directory, it belongs to Postgres, and it was not exchanged since
 /// the decision.
-fn right_directory(evidence: &Evidence) -> Result<(), Refusal> {
+fn right_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let directory = &evidence.directory;
     fresh(evidence, directory.at, "the look at the directory")?;
     match directory.kind {
-        Kind::Directory => {}
-        Kind::Relative => return Err(Refusal::RelativePath),
-        Kind::Link => return Err(Refusal::Link),
-        Kind::Other => return Err(Refusal::NoDirectory),
+        PathKind::Directory => {}
+        PathKind::Relative => return Err(RemovalRefusal::RelativePath),
+        PathKind::Link => return Err(RemovalRefusal::Link),
+        PathKind::Other => return Err(RemovalRefusal::NoDirectory),
     }
     if directory.precious {
-        return Err(Refusal::Precious);
+        return Err(RemovalRefusal::Precious);
     }
     if directory.identity.is_none() || directory.identity_when_decided != directory.identity {
-        return Err(Refusal::Exchanged);
+        return Err(RemovalRefusal::Exchanged);
     }
     if let Some(name) = directory.unknown_names.first() {
-        return Err(Refusal::UnknownFiles(name.clone()));
+        return Err(RemovalRefusal::UnknownFiles(name.clone()));
     }
     // Any file may be missing after an interrupted bootstrap.
     let half_made = evidence.permission.grounds == RemovalReason::UnfinishedBootstrap;
     if !half_made && !directory.has_version {
-        return Err(Refusal::NotPostgres);
+        return Err(RemovalRefusal::NotPostgres);
     }
     if !half_made && directory.system_id.is_none() {
-        return Err(Refusal::UnreadableControl);
+        return Err(RemovalRefusal::UnreadableControl);
     }
     if !directory.quarantine_is_near {
-        return Err(Refusal::QuarantineElsewhere);
+        return Err(RemovalRefusal::QuarantineElsewhere);
     }
     Ok(())
 }
 
 /// Proof 2: no Postgres process is left, and no other daemon uses the directory.
-fn nobody_uses_it(evidence: &Evidence) -> Result<(), Refusal> {
+fn is_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let usage = &evidence.usage;
-    let Some(seen) = usage.nobody_seen else { return Err(Refusal::InUse) };
+    let Some(seen) = usage.nobody_seen else { return Err(RemovalRefusal::InUse) };
     fresh(evidence, seen, "the proof that Postgres has stopped")?;
     if usage.pid_file_alive {
-        return Err(Refusal::PidFileAlive);
+        return Err(RemovalRefusal::PidFileAlive);
     }
     if !usage.locked_by_us {
-        return Err(Refusal::LockedByOthers);
+        return Err(RemovalRefusal::LockedByOthers);
     }
     Ok(())
 }
 
 /// Proof 3: another member of this cluster is the leader, answers and takes writes. It remained the
 /// leader during the check.
-fn somebody_else_leads(evidence: &Evidence) -> Result<(), Refusal> {
+fn has_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let found = evidence.leadership.as_ref();
     if found.is_some_and(|found| found.leader == found.me) {
-        return Err(Refusal::IamLeader);
+        return Err(RemovalRefusal::IamLeader);
     }
-    somebody_leads(found, evidence.directory.system_id, evidence.now)
+    has_confirmed_leader(found, evidence.directory.system_id, evidence.now)
 }
 
 /// Proof 3, for a restore of the cluster: this node is the leader, and took writes until it was
 /// stopped for this.
-fn leads_itself(evidence: &Evidence) -> Result<(), Refusal> {
+fn leads_itself(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let found = evidence.leadership.as_ref();
     if found.is_some_and(|found| found.leader != found.me) {
-        return Err(Refusal::LeaderChanged);
+        return Err(RemovalRefusal::LeaderChanged);
     }
-    somebody_leads(found, evidence.directory.system_id, evidence.now)
+    has_confirmed_leader(found, evidence.directory.system_id, evidence.now)
 }
 
 /// Proof 4, for the replacement: it is a copy of this cluster, on the leader's history.
-fn copy_belongs(evidence: &Evidence) -> Result<(), Refusal> {
+fn copy_belongs(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let Some(copy) = &evidence.copy else { return Ok(()) };
     if !copy.is_near {
-        return Err(Refusal::CopyElsewhere);
+        return Err(RemovalRefusal::CopyElsewhere);
     }
     let cluster = evidence.leadership.as_ref().and_then(|found| found.cluster);
     if cluster != Some(copy.system_id) {
-        return Err(Refusal::ForeignCopy);
+        return Err(RemovalRefusal::ForeignCopy);
     }
     if !copy.leaders.contains(&copy.timeline) {
-        return Err(Refusal::CopyOfAnotherHistory(copy.timeline));
+        return Err(RemovalRefusal::CopyOfAnotherHistory(copy.timeline));
     }
     Ok(())
 }
 
 /// For an unfinished bootstrap: checks that the store does not know the cluster by this directory's
 /// identifier. If another member leads, the directory belongs to a new replica.
-fn never_served(evidence: &Evidence) -> Result<(), Refusal> {
+fn never_served(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     if evidence.leadership.is_some() {
         return Ok(());
     }
-    let Some(found) = evidence.registered else { return Err(Refusal::StoreSilent) };
+    let Some(found) = evidence.registered else { return Err(RemovalRefusal::StoreSilent) };
     fresh(evidence, found.at, "the look at what the store knows")?;
     match found.initialize {
-        Initialize::Invalid => Err(Refusal::StoreSilent),
+        Initialize::Invalid => Err(RemovalRefusal::StoreSilent),
         Initialize::Done(id) if evidence.directory.system_id.is_none_or(|own| own == id) => {
-            Err(Refusal::KnownToTheStore)
+            Err(RemovalRefusal::KnownToTheStore)
         }
         Initialize::Done(_) | Initialize::Absent | Initialize::Running => Ok(()),
     }
 }
 
 /// Proof 7: the settings and the operator allow the move.
-fn permitted(evidence: &Evidence) -> Result<(), Refusal> {
+fn permitted(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let permission = &evidence.permission;
     if permission.protected {
-        return Err(Refusal::Protected);
+        return Err(RemovalRefusal::Protected);
     }
     // A request that names this node is valid in pause too (as in Patroni).
     if permission.paused && permission.grounds != RemovalReason::Reinitialize {
-        return Err(Refusal::Paused);
+        return Err(RemovalRefusal::Paused);
     }
     let me = evidence.leadership.as_ref().map(|found| &found.me);
     match permission.grounds {
-        RemovalReason::UnfinishedBootstrap if !permission.our_marker => Err(Refusal::NoMarker),
+        RemovalReason::UnfinishedBootstrap if !permission.our_marker => Err(RemovalRefusal::NoMarker),
         RemovalReason::FailedRewind if !(permission.after_failed_rewind || permission.when_diverged) => {
-            Err(Refusal::Setting("remove_data_directory_on_rewind_failure"))
+            Err(RemovalRefusal::Setting("remove_data_directory_on_rewind_failure"))
         }
         RemovalReason::Diverged if !permission.when_diverged => {
-            Err(Refusal::Setting("remove_data_directory_on_diverged_timelines"))
+            Err(RemovalRefusal::Setting("remove_data_directory_on_diverged_timelines"))
         }
         RemovalReason::Reinitialize if permission.named.is_none() || permission.named.as_ref() != me => {
-            Err(Refusal::NotNamed)
+            Err(RemovalRefusal::NotNamed)
         }
         _ => Ok(()),
     }

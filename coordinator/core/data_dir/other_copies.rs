@@ -8,7 +8,7 @@ use config::NodeName;
 use dcs::{Lsn, Moment, SystemId, Timeline};
 
 use crate::data_dir::evidence::FRESH;
-use crate::data_dir::refusal::Refusal;
+use crate::data_dir::refusal::RemovalRefusal;
 
 /// The copies of a directory's WAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,14 +27,14 @@ pub struct Copies {
     /// end.
     pub leaders: Vec<(Timeline, Lsn)>,
     /// Running servers, each asked directly, without the owner of the directory.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberCopy>,
     /// The last backup that was verified by a restore.
-    pub backup: Option<Backup>,
+    pub backup: Option<BackupCopy>,
 }
 
 /// One running server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct MemberCopy {
     /// Name of the member.
     pub name: NodeName,
     /// Time when it was asked.
@@ -51,7 +51,7 @@ pub struct Member {
 
 /// A backup that was verified by a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backup {
+pub struct BackupCopy {
     /// Time since the verification.
     pub age: Duration,
     /// System identifier of the backup.
@@ -61,17 +61,17 @@ pub struct Backup {
 }
 
 /// Checks that enough verified copies remain.
-pub fn remain(copies: &Copies) -> Result<(), Refusal> {
+pub fn remain(copies: &Copies) -> Result<(), RemovalRefusal> {
     let members = copies.members.iter().filter(|member| counts(copies, member)).count();
     let backup = copies.backup.is_some_and(|backup| is_verified(copies, &backup));
     let left = u32::try_from(members + usize::from(backup)).unwrap_or(u32::MAX);
     if left < copies.wanted.max(1) {
-        return Err(Refusal::TooFewCopies { left, wanted: copies.wanted.max(1) });
+        return Err(RemovalRefusal::TooFewCopies { left, wanted: copies.wanted.max(1) });
     }
     Ok(())
 }
 
-fn counts(copies: &Copies, member: &Member) -> bool {
+fn counts(copies: &Copies, member: &MemberCopy) -> bool {
     let recent = member.at <= copies.now && copies.now.since(member.at) <= FRESH;
     recent
         && member.is_current
@@ -79,7 +79,7 @@ fn counts(copies: &Copies, member: &Member) -> bool {
         && covers(copies, (member.timeline, member.flushed))
 }
 
-fn is_verified(copies: &Copies, backup: &Backup) -> bool {
+fn is_verified(copies: &Copies, backup: &BackupCopy) -> bool {
     backup.age <= copies.max_backup_age
         && backup.system_id == copies.cluster
         && covers(copies, backup.reaches)
@@ -101,8 +101,8 @@ mod tests {
         NodeName::new(text).expect("a good name")
     }
 
-    fn member(text: &str) -> Member {
-        Member {
+    fn member(text: &str) -> MemberCopy {
+        MemberCopy {
             name: name(text),
             at: Moment(90_000_000_000),
             system_id: SystemId(7),
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    fn second(change: impl FnOnce(&mut Member)) -> Copies {
+    fn second(change: impl FnOnce(&mut MemberCopy)) -> Copies {
         let mut copies = enough();
         change(copies.members.last_mut().expect("there"));
         copies
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn each_copy_must_count_by_itself() {
         assert_eq!(remain(&enough()), Ok(()));
-        let short = Err(Refusal::TooFewCopies { left: 1, wanted: 2 });
+        let short = Err(RemovalRefusal::TooFewCopies { left: 1, wanted: 2 });
         assert_eq!(remain(&second(|m| m.is_current = false)), short);
         assert_eq!(remain(&second(|m| m.system_id = SystemId(8))), short);
         assert_eq!(remain(&second(|m| m.at = Moment(60_000_000_000))), short);
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(remain(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(499)))), short);
         assert_eq!(remain(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(500)))), Ok(()));
         let needs = |needs| Copies { needs, ..enough() };
-        let none = Err(Refusal::TooFewCopies { left: 0, wanted: 2 });
+        let none = Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 2 });
         // One byte past the position where the leader left, and a timeline that it never had: no
         // copy has these.
         assert_eq!(remain(&needs((Timeline(1), Lsn(501)))), none);
@@ -153,25 +153,25 @@ mod tests {
         assert_eq!(remain(&needs((Timeline(3), Lsn(901)))), none);
         assert_eq!(
             remain(&Copies { wanted: 3, ..enough() }),
-            Err(Refusal::TooFewCopies { left: 2, wanted: 3 })
+            Err(RemovalRefusal::TooFewCopies { left: 2, wanted: 3 })
         );
         // The setting 0 still requires one copy.
         let nobody = Copies { wanted: 0, members: alloc::vec![], ..enough() };
-        assert_eq!(remain(&nobody), Err(Refusal::TooFewCopies { left: 0, wanted: 1 }));
+        assert_eq!(remain(&nobody), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 1 }));
     }
 
     #[test]
     fn a_backup_counts_while_its_trial_is_recent() {
-        let trial = Backup {
+        let trial = BackupCopy {
             age: Duration::from_secs(3600),
             system_id: SystemId(7),
             reaches: (Timeline(3), Lsn(600)),
         };
         let with = |backup| Copies { members: alloc::vec![member("n1")], backup: Some(backup), ..enough() };
         assert_eq!(remain(&with(trial)), Ok(()));
-        let short = Err(Refusal::TooFewCopies { left: 1, wanted: 2 });
-        assert_eq!(remain(&with(Backup { age: Duration::from_secs(3601), ..trial })), short);
-        assert_eq!(remain(&with(Backup { system_id: SystemId(8), ..trial })), short);
-        assert_eq!(remain(&with(Backup { reaches: (Timeline(1), Lsn(499)), ..trial })), short);
+        let short = Err(RemovalRefusal::TooFewCopies { left: 1, wanted: 2 });
+        assert_eq!(remain(&with(BackupCopy { age: Duration::from_secs(3601), ..trial })), short);
+        assert_eq!(remain(&with(BackupCopy { system_id: SystemId(8), ..trial })), short);
+        assert_eq!(remain(&with(BackupCopy { reaches: (Timeline(1), Lsn(499)), ..trial })), short);
     }
 }

@@ -8,45 +8,47 @@ use core::time::Duration;
 
 use dcs::{Lsn, Moment, SystemId, Timeline};
 
-use crate::data_dir::approval::Level;
-use crate::data_dir::evidence::{Content, Leadership, Turn, alone_at_it, is_fresh, somebody_leads};
+use crate::data_dir::approval::ApprovalLevel;
+use crate::data_dir::evidence::{
+    ClusterLockState, LeaderEvidence, WalEvidence, has_confirmed_leader, holds_cluster_lock, is_fresh,
+};
 use crate::data_dir::other_copies;
-use crate::data_dir::other_copies::{Backup, Copies, Member};
-use crate::data_dir::refusal::Refusal;
-use crate::data_dir::unreplicated::Unique;
+use crate::data_dir::other_copies::{BackupCopy, Copies, MemberCopy};
+use crate::data_dir::refusal::RemovalRefusal;
+use crate::data_dir::unreplicated::UnreplicatedWal;
 
 /// All evidence about an entry of the quarantine and its copies.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Purge {
+pub struct PurgeEvidence {
     /// Time of this check.
     pub now: Moment,
     /// The entry.
-    pub entry: Entry,
+    pub entry: PurgeEntry,
     /// The present leader, which may be this node.
-    pub leadership: Option<Leadership>,
+    pub leadership: Option<LeaderEvidence>,
     /// The entry's WAL and the leader's history. `None` if they could not be compared.
-    pub content: Option<Content>,
+    pub content: Option<WalEvidence>,
     /// Running servers, each asked directly.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberCopy>,
     /// The last backup that was verified by a restore.
-    pub backup: Option<Backup>,
+    pub backup: Option<BackupCopy>,
     /// Value of `matriarch.min_copies`, including the leader.
     pub min_copies: u32,
     /// Value of `matriarch.max_backup_age`.
     pub max_backup_age: Duration,
     /// The cluster-wide lock for work on data directories.
-    pub turn: Option<Turn>,
+    pub turn: Option<ClusterLockState>,
     /// True if deletion protection is on for this node.
     pub protected: bool,
     /// True if the cluster is paused. Then no entry is deleted because of its age.
     pub paused: bool,
     /// The approval, or the age that replaces it.
-    pub leave: Leave,
+    pub leave: PurgeAuthorization,
 }
 
 /// An entry of the quarantine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct PurgeEntry {
     /// Time when it was examined.
     pub at: Moment,
     /// True if its ticket says that it is a complete data directory.
@@ -65,7 +67,7 @@ pub struct Entry {
 
 /// What allows the deletion of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leave {
+pub enum PurgeAuthorization {
     /// One person, who typed the words that the node showed.
     OnePerson,
     /// Two people.
@@ -81,9 +83,9 @@ pub enum Leave {
 
 /// Why an entry stays in the quarantine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum PurgeObstacle {
     /// A proof is missing that is also needed to move a data directory.
-    Proof(Refusal),
+    Proof(RemovalRefusal),
     /// It is not a complete data directory.
     NotWhole,
     /// It was exchanged since the decision.
@@ -103,50 +105,52 @@ pub enum Obstacle {
     Apart,
 }
 
-impl From<Refusal> for Obstacle {
-    fn from(refusal: Refusal) -> Self {
+impl From<RemovalRefusal> for PurgeObstacle {
+    fn from(refusal: RemovalRefusal) -> Self {
         Self::Proof(refusal)
     }
 }
 
 /// Checks if the entry may be deleted now. Returns the first missing proof.
-pub fn judge_purge(purge: &Purge) -> Result<(), Obstacle> {
+pub fn judge_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
     let fork = prove(purge)?;
-    alone_at_it(purge.turn.as_ref(), purge.now)?;
+    holds_cluster_lock(purge.turn.as_ref(), purge.now)?;
     match (fork, purge.leave) {
-        (_, Leave::TwoPeople) | (None, Leave::OnePerson) => Ok(()),
-        (None, Leave::Age { .. }) if purge.paused => Err(Refusal::Paused.into()),
-        (None, Leave::Age { kept, retention }) => match kept {
+        (_, PurgeAuthorization::TwoPeople) | (None, PurgeAuthorization::OnePerson) => Ok(()),
+        (None, PurgeAuthorization::Age { .. }) if purge.paused => Err(RemovalRefusal::Paused.into()),
+        (None, PurgeAuthorization::Age { kept, retention }) => match kept {
             Some(kept) if kept >= retention => Ok(()),
-            _ => Err(Obstacle::Young),
+            _ => Err(PurgeObstacle::Young),
         },
-        (Some(fork), Leave::OnePerson | Leave::Age { .. }) => Err(Obstacle::Unique { fork: fork.at }),
+        (Some(fork), PurgeAuthorization::OnePerson | PurgeAuthorization::Age { .. }) => {
+            Err(PurgeObstacle::Unique { fork: fork.at })
+        }
     }
 }
 
 /// Checks if the entry may replace the data directory. The present directory needs its own proofs.
 /// WAL that only the entry has is compared with the leader's history when the node rejoins.
 pub fn judge_restore(
-    entry: &Entry,
+    entry: &PurgeEntry,
     is_apart: bool,
     cluster: Option<SystemId>,
     now: Moment,
-) -> Result<(), Obstacle> {
+) -> Result<(), PurgeObstacle> {
     let own = lies_there(entry, now)?;
     if is_apart {
-        return Err(Obstacle::Apart);
+        return Err(PurgeObstacle::Apart);
     }
     match cluster {
         Some(cluster) if cluster == own => Ok(()),
-        Some(_) => Err(Refusal::ForeignCopy.into()),
-        None => Err(Refusal::LeaderUnknown.into()),
+        Some(_) => Err(RemovalRefusal::ForeignCopy.into()),
+        None => Err(RemovalRefusal::LeaderUnknown.into()),
     }
 }
 
 /// Returns who must agree to the deletion. Does not need the cluster-wide lock, which is taken only
 /// for the deletion.
-pub fn weigh(purge: &Purge) -> Result<Level, Obstacle> {
-    Ok(if prove(purge)?.is_some() { Level::TwoPerson } else { Level::Confirm })
+pub fn weigh(purge: &PurgeEvidence) -> Result<ApprovalLevel, PurgeObstacle> {
+    Ok(if prove(purge)?.is_some() { ApprovalLevel::TwoPerson } else { ApprovalLevel::Confirm })
 }
 
 /// The position where an entry with WAL of its own left the leader's history.
@@ -156,31 +160,31 @@ struct Fork {
 
 /// Checks that the entry exists, is complete, was not exchanged and is not in use. Returns its
 /// system identifier.
-fn lies_there(entry: &Entry, now: Moment) -> Result<SystemId, Obstacle> {
+fn lies_there(entry: &PurgeEntry, now: Moment) -> Result<SystemId, PurgeObstacle> {
     is_fresh(now, entry.at, "the look at the entry")?;
     if !entry.is_whole {
-        return Err(Obstacle::NotWhole);
+        return Err(PurgeObstacle::NotWhole);
     }
     if entry.identity.is_none() || entry.identity != entry.identity_when_decided {
-        return Err(Obstacle::Exchanged);
+        return Err(PurgeObstacle::Exchanged);
     }
     if !entry.is_idle {
-        return Err(Obstacle::InUse);
+        return Err(PurgeObstacle::InUse);
     }
     if !entry.is_on_one_device {
-        return Err(Obstacle::Mounted);
+        return Err(PurgeObstacle::Mounted);
     }
-    entry.system_id.ok_or_else(|| Refusal::UnreadableControl.into())
+    entry.system_id.ok_or_else(|| RemovalRefusal::UnreadableControl.into())
 }
 
 /// Checks all proofs except the lock and the approval. Returns where the entry left the leader's
 /// history, or `None` if it is covered.
-fn prove(purge: &Purge) -> Result<Option<Fork>, Obstacle> {
+fn prove(purge: &PurgeEvidence) -> Result<Option<Fork>, PurgeObstacle> {
     let cluster = lies_there(&purge.entry, purge.now)?;
     if purge.protected {
-        return Err(Refusal::Protected.into());
+        return Err(RemovalRefusal::Protected.into());
     }
-    somebody_leads(purge.leadership.as_ref(), Some(cluster), purge.now)?;
+    has_confirmed_leader(purge.leadership.as_ref(), Some(cluster), purge.now)?;
     let (needs, leaders, fork) = compare(purge)?;
     other_copies::remain(&Copies {
         now: purge.now,
@@ -196,22 +200,22 @@ fn prove(purge: &Purge) -> Result<Option<Fork>, Obstacle> {
 }
 
 /// What the copies must contain, the leader's history, and where the entry left it.
-type Compared = ((Timeline, Lsn), Vec<(Timeline, Lsn)>, Option<Fork>);
+type PurgeComparison = ((Timeline, Lsn), Vec<(Timeline, Lsn)>, Option<Fork>);
 
-fn compare(purge: &Purge) -> Result<Compared, Refusal> {
-    let content = purge.content.as_ref().ok_or(Refusal::HistoryUnknown)?;
+fn compare(purge: &PurgeEvidence) -> Result<PurgeComparison, RemovalRefusal> {
+    let content = purge.content.as_ref().ok_or(RemovalRefusal::HistoryUnknown)?;
     is_fresh(purge.now, content.at, "the look at what it holds")?;
     let leader = purge.leadership.as_ref().map(|found| &found.leader);
     let found = content.leaders.as_ref().filter(|found| Some(&found.member) == leader);
-    let found = found.ok_or(Refusal::HistoryUnknown)?;
+    let found = found.ok_or(RemovalRefusal::HistoryUnknown)?;
     is_fresh(purge.now, found.at, "the leader's history")?;
     let mut leaders = found.switches.clone();
     leaders.push((found.timeline, Lsn(u64::MAX)));
-    let fork = match (content.end, content.unique().ok_or(Refusal::HistoryUnknown)?) {
-        (Some(end), Unique::Nothing) => return Ok(((content.timeline, end), leaders, None)),
+    let fork = match (content.end, content.unique().ok_or(RemovalRefusal::HistoryUnknown)?) {
+        (Some(end), UnreplicatedWal::Nothing) => return Ok(((content.timeline, end), leaders, None)),
         // The end of its WAL is unknown, so other copies may lack some of it.
-        (None, Unique::Nothing) => None,
-        (_, Unique::Beyond { fork, .. }) => Some(fork),
+        (None, UnreplicatedWal::Nothing) => None,
+        (_, UnreplicatedWal::Beyond { fork, .. }) => Some(fork),
     };
     // The common part must remain in other copies, even if the rest is lost.
     let at = fork.unwrap_or_default();
@@ -219,19 +223,19 @@ fn compare(purge: &Purge) -> Result<Compared, Refusal> {
     Ok(((shared, at), leaders, Some(Fork { at: fork })))
 }
 
-impl Obstacle {
+impl PurgeObstacle {
     /// Returns what the operator can do.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::Proof(Refusal::TurnOfAnother(_) | Refusal::TurnIsOver | Refusal::NoTurn) => {
-                "ask again when that one is done"
-            }
-            Self::Proof(Refusal::LeaderChanged | Refusal::Stale(_)) => "ask again",
-            Self::Proof(Refusal::HistoryUnknown) => {
+            Self::Proof(
+                RemovalRefusal::TurnOfAnother(_) | RemovalRefusal::TurnIsOver | RemovalRefusal::NoTurn,
+            ) => "ask again when that one is done",
+            Self::Proof(RemovalRefusal::LeaderChanged | RemovalRefusal::Stale(_)) => "ask again",
+            Self::Proof(RemovalRefusal::HistoryUnknown) => {
                 "check that the leader answers and that the entry's pg_wal can be read, and ask again"
             }
-            Self::Proof(Refusal::UnreadableControl) => {
+            Self::Proof(RemovalRefusal::UnreadableControl) => {
                 "check it, and remove it by hand if you do not need its data"
             }
             Self::Proof(refusal) => refusal.remedy(),
@@ -250,7 +254,7 @@ impl Obstacle {
     }
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for PurgeObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the entry stays in the quarantine: ")?;
         match self {

@@ -9,7 +9,7 @@ use dcs::{Lsn, Timeline};
 
 /// The missing proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RemovalRefusal {
     /// Proof 1: the path is relative.
     RelativePath,
     /// Proof 1: the path is a symbolic link.
@@ -102,7 +102,7 @@ pub enum Refusal {
     NoMarker,
 }
 
-impl Refusal {
+impl RemovalRefusal {
     /// Returns the number of the missing proof (data-directory, "What must be proven").
     #[must_use]
     pub fn proof(&self) -> u8 {
@@ -193,7 +193,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RemovalRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the data directory stays where it is: ")?;
         self.reason(f)?;
@@ -201,7 +201,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl Refusal {
+impl RemovalRefusal {
     /// Writes the missing proof without the remedy.
     pub(super) fn reason(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

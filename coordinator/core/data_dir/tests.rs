@@ -21,10 +21,10 @@ fn seconds(count: u64) -> Moment {
 fn in_order() -> Evidence {
     Evidence {
         now: seconds(100),
-        directory: Directory {
+        directory: DataDirEvidence {
             at: seconds(100),
             path: "/srv/pg".into(),
-            kind: Kind::Directory,
+            kind: PathKind::Directory,
             precious: false,
             identity_when_decided: Some((1, 2)),
             identity: Some((1, 2)),
@@ -33,8 +33,8 @@ fn in_order() -> Evidence {
             unknown_names: vec![],
             quarantine_is_near: true,
         },
-        usage: Usage { nobody_seen: Some(seconds(99)), pid_file_alive: false, locked_by_us: true },
-        leadership: Some(Leadership {
+        usage: DataDirUsage { nobody_seen: Some(seconds(99)), pid_file_alive: false, locked_by_us: true },
+        leadership: Some(LeaderEvidence {
             me: name("n1"),
             leader: name("n2"),
             at: seconds(98),
@@ -43,17 +43,17 @@ fn in_order() -> Evidence {
             cluster: Some(SystemId(7)),
             answer: Some(LeaderAnswer { at: seconds(99), system_id: SystemId(7), leads: true }),
         }),
-        copy: Some(Copy {
+        copy: Some(VerifiedCopy {
             system_id: SystemId(7),
             timeline: Timeline(3),
             leaders: vec![Timeline(1), Timeline(3), Timeline(4)],
             is_near: true,
         }),
-        turn: Some(Turn { holder: "n1: a test".into(), is_ours: true, until: seconds(110) }),
+        turn: Some(ClusterLockState { holder: "n1: a test".into(), is_ours: true, until: seconds(110) }),
         content: Some(standby()),
-        room: Some(Room { at: seconds(100), free: 300, needed: 200, reserve: 100 }),
+        room: Some(SpaceEvidence { at: seconds(100), free: 300, needed: 200, reserve: 100 }),
         registered: None,
-        permission: Permission {
+        permission: RemovalSettings {
             grounds: RemovalReason::Reinitialize,
             after_failed_rewind: false,
             when_diverged: false,
@@ -67,29 +67,29 @@ fn in_order() -> Evidence {
 }
 
 /// A standby in a synchronous cluster that has followed the leader's history.
-fn standby() -> Content {
-    Content {
+fn standby() -> WalEvidence {
+    WalEvidence {
         at: seconds(98),
         is_being_rewound: false,
         timeline: Timeline(4),
         end: Some(Lsn(900)),
         was_primary: false,
         switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(500))],
-        leaders: Some(Leaders {
+        leaders: Some(LeaderTimelines {
             member: name("n2"),
             at: seconds(99),
             timeline: Timeline(4),
             switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(500))],
             written: Lsn(900),
         }),
-        promise: Promise::Synchronous { whole: Some(Timeline(3)) },
+        promise: CommitGuarantee::Synchronous { whole: Some(Timeline(3)) },
     }
 }
 
 /// A former primary of timeline 3, which the leader left at 500.
-fn former(end: Option<u64>) -> Content {
+fn former(end: Option<u64>) -> WalEvidence {
     let switches = vec![(Timeline(1), Lsn(300))];
-    Content { timeline: Timeline(3), end: end.map(Lsn), switches, was_primary: true, ..standby() }
+    WalEvidence { timeline: Timeline(3), end: end.map(Lsn), switches, was_primary: true, ..standby() }
 }
 
 fn with(change: impl FnOnce(&mut Evidence)) -> Evidence {
@@ -98,7 +98,7 @@ fn with(change: impl FnOnce(&mut Evidence)) -> Evidence {
     evidence
 }
 
-fn lead(change: impl FnOnce(&mut Leadership)) -> Evidence {
+fn lead(change: impl FnOnce(&mut LeaderEvidence)) -> Evidence {
     with(|evidence| change(evidence.leadership.as_mut().expect("there")))
 }
 
@@ -106,62 +106,71 @@ fn answer(change: impl FnOnce(&mut LeaderAnswer)) -> Evidence {
     lead(|found| change(found.answer.as_mut().expect("there")))
 }
 
-fn copy(change: impl FnOnce(&mut Copy)) -> Evidence {
+fn copy(change: impl FnOnce(&mut VerifiedCopy)) -> Evidence {
     with(|evidence| change(evidence.copy.as_mut().expect("there")))
 }
 
 #[test]
-fn with_every_proof_it_may_go() {
+fn the_directory_may_move_if_all_checks_pass() {
     assert_eq!(judge(&in_order()), Ok(()));
 }
 
 /// If one proof is missing, the directory stays.
 #[test]
-fn without_any_one_proof_it_stays() {
+fn the_directory_stays_if_one_check_fails() {
     let automatic = |grounds| with(move |e| e.permission.grounds = grounds);
     let cases = [
-        (with(|e| e.directory.kind = Kind::Relative), Refusal::RelativePath),
-        (with(|e| e.directory.kind = Kind::Link), Refusal::Link),
-        (with(|e| e.directory.kind = Kind::Other), Refusal::NoDirectory),
-        (with(|e| e.directory.precious = true), Refusal::Precious),
-        (with(|e| e.directory.identity = Some((1, 3))), Refusal::Exchanged),
-        (with(|e| e.directory.identity = None), Refusal::Exchanged),
-        (with(|e| e.directory.identity_when_decided = None), Refusal::Exchanged),
-        (with(|e| e.directory.has_version = false), Refusal::NotPostgres),
-        (with(|e| e.directory.system_id = None), Refusal::UnreadableControl),
-        (with(|e| e.directory.unknown_names = vec!["photos".into()]), Refusal::UnknownFiles("photos".into())),
-        (with(|e| e.directory.quarantine_is_near = false), Refusal::QuarantineElsewhere),
-        (with(|e| e.directory.at = seconds(60)), Refusal::Stale("the look at the directory")),
-        (with(|e| e.usage.nobody_seen = None), Refusal::InUse),
+        (with(|e| e.directory.kind = PathKind::Relative), RemovalRefusal::RelativePath),
+        (with(|e| e.directory.kind = PathKind::Link), RemovalRefusal::Link),
+        (with(|e| e.directory.kind = PathKind::Other), RemovalRefusal::NoDirectory),
+        (with(|e| e.directory.precious = true), RemovalRefusal::Precious),
+        (with(|e| e.directory.identity = Some((1, 3))), RemovalRefusal::Exchanged),
+        (with(|e| e.directory.identity = None), RemovalRefusal::Exchanged),
+        (with(|e| e.directory.identity_when_decided = None), RemovalRefusal::Exchanged),
+        (with(|e| e.directory.has_version = false), RemovalRefusal::NotPostgres),
+        (with(|e| e.directory.system_id = None), RemovalRefusal::UnreadableControl),
+        (
+            with(|e| e.directory.unknown_names = vec!["photos".into()]),
+            RemovalRefusal::UnknownFiles("photos".into()),
+        ),
+        (with(|e| e.directory.quarantine_is_near = false), RemovalRefusal::QuarantineElsewhere),
+        (with(|e| e.directory.at = seconds(60)), RemovalRefusal::Stale("the look at the directory")),
+        (with(|e| e.usage.nobody_seen = None), RemovalRefusal::InUse),
         (
             with(|e| e.usage.nobody_seen = Some(seconds(60))),
-            Refusal::Stale("the proof that Postgres has stopped"),
+            RemovalRefusal::Stale("the proof that Postgres has stopped"),
         ),
-        (with(|e| e.usage.pid_file_alive = true), Refusal::PidFileAlive),
-        (with(|e| e.usage.locked_by_us = false), Refusal::LockedByOthers),
-        (with(|e| e.permission.protected = true), Refusal::Protected),
-        (with(|e| e.permission.named = Some(name("n3"))), Refusal::NotNamed),
-        (with(|e| e.permission.named = None), Refusal::NotNamed),
-        (automatic(RemovalReason::FailedRewind), Refusal::Setting("remove_data_directory_on_rewind_failure")),
-        (automatic(RemovalReason::Diverged), Refusal::Setting("remove_data_directory_on_diverged_timelines")),
-        (automatic(RemovalReason::UnfinishedBootstrap), Refusal::NoMarker),
-        (lead(|l| l.leader = name("n1")), Refusal::IamLeader),
-        (lead(|l| l.at = seconds(60)), Refusal::Stale("the look at who leads")),
-        (lead(|l| l.answer = None), Refusal::LeaderSilent(name("n2"))),
-        (lead(|l| l.second = Some(Epoch(6))), Refusal::LeaderChanged),
-        (lead(|l| l.second = None), Refusal::LeaderChanged),
-        (lead(|l| l.cluster = Some(SystemId(8))), Refusal::OtherCluster(name("n2"))),
-        (lead(|l| l.cluster = None), Refusal::OtherCluster(name("n2"))),
-        (answer(|a| a.leads = false), Refusal::LeaderReadOnly(name("n2"))),
-        (answer(|a| a.system_id = SystemId(8)), Refusal::OtherCluster(name("n2"))),
-        (answer(|a| a.at = seconds(60)), Refusal::Stale("the leader's answer")),
-        (with(|e| e.directory.system_id = Some(SystemId(8))), Refusal::OtherCluster(name("n2"))),
-        (copy(|c| c.is_near = false), Refusal::CopyElsewhere),
-        (copy(|c| c.system_id = SystemId(8)), Refusal::ForeignCopy),
-        (copy(|c| c.timeline = Timeline(2)), Refusal::CopyOfAnotherHistory(Timeline(2))),
-        (copy(|c| c.leaders.clear()), Refusal::CopyOfAnotherHistory(Timeline(3))),
+        (with(|e| e.usage.pid_file_alive = true), RemovalRefusal::PidFileAlive),
+        (with(|e| e.usage.locked_by_us = false), RemovalRefusal::LockedByOthers),
+        (with(|e| e.permission.protected = true), RemovalRefusal::Protected),
+        (with(|e| e.permission.named = Some(name("n3"))), RemovalRefusal::NotNamed),
+        (with(|e| e.permission.named = None), RemovalRefusal::NotNamed),
+        (
+            automatic(RemovalReason::FailedRewind),
+            RemovalRefusal::Setting("remove_data_directory_on_rewind_failure"),
+        ),
+        (
+            automatic(RemovalReason::Diverged),
+            RemovalRefusal::Setting("remove_data_directory_on_diverged_timelines"),
+        ),
+        (automatic(RemovalReason::UnfinishedBootstrap), RemovalRefusal::NoMarker),
+        (lead(|l| l.leader = name("n1")), RemovalRefusal::IamLeader),
+        (lead(|l| l.at = seconds(60)), RemovalRefusal::Stale("the look at who leads")),
+        (lead(|l| l.answer = None), RemovalRefusal::LeaderSilent(name("n2"))),
+        (lead(|l| l.second = Some(Epoch(6))), RemovalRefusal::LeaderChanged),
+        (lead(|l| l.second = None), RemovalRefusal::LeaderChanged),
+        (lead(|l| l.cluster = Some(SystemId(8))), RemovalRefusal::OtherCluster(name("n2"))),
+        (lead(|l| l.cluster = None), RemovalRefusal::OtherCluster(name("n2"))),
+        (answer(|a| a.leads = false), RemovalRefusal::LeaderReadOnly(name("n2"))),
+        (answer(|a| a.system_id = SystemId(8)), RemovalRefusal::OtherCluster(name("n2"))),
+        (answer(|a| a.at = seconds(60)), RemovalRefusal::Stale("the leader's answer")),
+        (with(|e| e.directory.system_id = Some(SystemId(8))), RemovalRefusal::OtherCluster(name("n2"))),
+        (copy(|c| c.is_near = false), RemovalRefusal::CopyElsewhere),
+        (copy(|c| c.system_id = SystemId(8)), RemovalRefusal::ForeignCopy),
+        (copy(|c| c.timeline = Timeline(2)), RemovalRefusal::CopyOfAnotherHistory(Timeline(2))),
+        (copy(|c| c.leaders.clear()), RemovalRefusal::CopyOfAnotherHistory(Timeline(3))),
         // A time in the future means that a clock is wrong.
-        (answer(|a| a.at = seconds(200)), Refusal::Stale("the leader's answer")),
+        (answer(|a| a.at = seconds(200)), RemovalRefusal::Stale("the leader's answer")),
     ];
     for (evidence, refusal) in cases {
         assert_eq!(judge(&evidence), Err(refusal.clone()), "{refusal}");
@@ -170,39 +179,42 @@ fn without_any_one_proof_it_stays() {
     }
 }
 
-fn content(change: impl FnOnce(&mut Content)) -> Evidence {
+fn content(change: impl FnOnce(&mut WalEvidence)) -> Evidence {
     with(|evidence| change(evidence.content.as_mut().expect("there")))
 }
 
-fn holding(content: Content) -> Evidence {
+fn holding(content: WalEvidence) -> Evidence {
     with(|evidence| evidence.content = Some(content))
 }
 
 /// The same for the proofs about the cluster, acknowledged commits and free space.
 #[test]
-fn without_the_turn_the_promise_or_the_room_it_stays() {
-    let turn = |change: fn(&mut Turn)| with(|e| change(e.turn.as_mut().expect("there")));
-    let room = |change: fn(&mut Room)| with(|e| change(e.room.as_mut().expect("there")));
-    let leaders = |change: fn(&mut Leaders)| content(|c| change(c.leaders.as_mut().expect("there")));
-    let other = Turn { holder: "n3: rewind".into(), is_ours: false, until: seconds(110) };
+fn the_directory_stays_without_lock_commit_guarantee_or_space() {
+    let turn = |change: fn(&mut ClusterLockState)| with(|e| change(e.turn.as_mut().expect("there")));
+    let room = |change: fn(&mut SpaceEvidence)| with(|e| change(e.room.as_mut().expect("there")));
+    let leaders = |change: fn(&mut LeaderTimelines)| content(|c| change(c.leaders.as_mut().expect("there")));
+    let other = ClusterLockState { holder: "n3: rewind".into(), is_ours: false, until: seconds(110) };
     let cases = [
-        (with(|e| e.turn = None), Refusal::NoTurn),
-        (with(|e| e.turn = Some(other)), Refusal::TurnOfAnother("n3: rewind".into())),
-        (turn(|t| t.until = seconds(100)), Refusal::TurnIsOver),
-        (with(|e| e.content = None), Refusal::HistoryUnknown),
-        (content(|c| c.at = seconds(60)), Refusal::Stale("the look at what it holds")),
-        (content(|c| c.leaders = None), Refusal::HistoryUnknown),
-        (leaders(|l| l.member = name("n3")), Refusal::HistoryUnknown),
-        (leaders(|l| l.at = seconds(60)), Refusal::Stale("the leader's history")),
+        (with(|e| e.turn = None), RemovalRefusal::NoTurn),
+        (with(|e| e.turn = Some(other)), RemovalRefusal::TurnOfAnother("n3: rewind".into())),
+        (turn(|t| t.until = seconds(100)), RemovalRefusal::TurnIsOver),
+        (with(|e| e.content = None), RemovalRefusal::HistoryUnknown),
+        (content(|c| c.at = seconds(60)), RemovalRefusal::Stale("the look at what it holds")),
+        (content(|c| c.leaders = None), RemovalRefusal::HistoryUnknown),
+        (leaders(|l| l.member = name("n3")), RemovalRefusal::HistoryUnknown),
+        (leaders(|l| l.at = seconds(60)), RemovalRefusal::Stale("the leader's history")),
         (
-            content(|c| *c = Content { promise: Promise::Synchronous { whole: None }, ..former(Some(501)) }),
-            Refusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) },
+            content(|c| {
+                *c =
+                    WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) }
+            }),
+            RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) },
         ),
-        (with(|e| e.room = None), Refusal::RoomUnknown),
-        (room(|r| r.at = seconds(60)), Refusal::Stale("the look at the free space")),
-        (room(|r| r.free = 299), Refusal::NoRoom { needed: 300, free: 299 }),
-        (room(|r| r.needed = 201), Refusal::NoRoom { needed: 301, free: 300 }),
-        (room(|r| r.reserve = u64::MAX), Refusal::NoRoom { needed: u64::MAX, free: 300 }),
+        (with(|e| e.room = None), RemovalRefusal::RoomUnknown),
+        (room(|r| r.at = seconds(60)), RemovalRefusal::Stale("the look at the free space")),
+        (room(|r| r.free = 299), RemovalRefusal::NoRoom { needed: 300, free: 299 }),
+        (room(|r| r.needed = 201), RemovalRefusal::NoRoom { needed: 301, free: 300 }),
+        (room(|r| r.reserve = u64::MAX), RemovalRefusal::NoRoom { needed: u64::MAX, free: 300 }),
     ];
     for (evidence, refusal) in cases {
         assert_eq!(judge(&evidence), Err(refusal.clone()), "{refusal}");
@@ -214,11 +226,12 @@ fn without_the_turn_the_promise_or_the_room_it_stays() {
 /// Proof 5: what happens to WAL that only this directory has, depending on the synchronous mode and
 /// on who has agreed.
 #[test]
-fn unique_bytes_go_only_if_nobody_was_promised_them() {
-    let risk = |fork: u64, end: Option<u64>| Err(Refusal::AtRisk { fork: Lsn(fork), end: end.map(Lsn) });
-    let since = |timeline: u32, content: Content| {
+fn unreplicated_wal_is_removed_only_if_it_was_not_acknowledged() {
+    let risk =
+        |fork: u64, end: Option<u64>| Err(RemovalRefusal::AtRisk { fork: Lsn(fork), end: end.map(Lsn) });
+    let since = |timeline: u32, content: WalEvidence| {
         let whole = Some(Timeline(timeline));
-        judge(&holding(Content { promise: Promise::Synchronous { whole }, ..content }))
+        judge(&holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole }, ..content }))
     };
     // It ended where the leader left or before, so it has no WAL of its own.
     assert_eq!(since(9, former(Some(500))), Ok(()));
@@ -229,30 +242,34 @@ fn unique_bytes_go_only_if_nobody_was_promised_them() {
     assert_eq!(since(4, former(Some(501))), risk(500, Some(501)));
     assert_eq!(since(4, former(None)), risk(500, None));
     // Additional WAL counts the same on a standby and on a primary.
-    let ahead = Content { was_primary: false, ..former(Some(501)) };
+    let ahead = WalEvidence { was_primary: false, ..former(Some(501)) };
     assert_eq!(since(3, ahead.clone()), Ok(()));
     assert_eq!(since(4, ahead), risk(500, Some(501)));
     // The leader was never on this timeline, so its primary may have acknowledged commits there.
-    let own = Content {
+    let own = WalEvidence {
         timeline: Timeline(5),
         end: Some(Lsn(700)),
         switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(600))],
         ..former(None)
     };
-    assert!(matches!(since(1, own), Err(Refusal::AtRisk { .. })));
+    assert!(matches!(since(1, own), Err(RemovalRefusal::AtRisk { .. })));
     // A timeline with the same number from another server, and WAL past the leader's end.
-    let twin = Content { switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(450))], ..standby() };
-    assert!(matches!(since(1, twin), Err(Refusal::AtRisk { .. })));
-    assert_eq!(since(1, Content { end: Some(Lsn(901)), ..standby() }), risk(900, Some(901)));
-    assert_eq!(since(1, Content { end: None, ..standby() }), Ok(()));
+    let twin = WalEvidence { switches: vec![(Timeline(1), Lsn(300)), (Timeline(3), Lsn(450))], ..standby() };
+    assert!(matches!(since(1, twin), Err(RemovalRefusal::AtRisk { .. })));
+    assert_eq!(since(1, WalEvidence { end: Some(Lsn(901)), ..standby() }), risk(900, Some(901)));
+    assert_eq!(since(1, WalEvidence { end: None, ..standby() }), Ok(()));
     // In asynchronous mode, no commit is promised to be on another server.
-    let alone = Content { promise: Promise::Asynchronous, ..former(Some(501)) };
+    let alone = WalEvidence { promise: CommitGuarantee::Asynchronous, ..former(Some(501)) };
     assert_eq!(judge(&holding(alone)), Ok(()));
     // A rewind has begun: the WAL was checked and copied before.
-    let half =
-        Content { is_being_rewound: true, promise: Promise::Synchronous { whole: None }, ..former(None) };
+    let half = WalEvidence {
+        is_being_rewound: true,
+        promise: CommitGuarantee::Synchronous { whole: None },
+        ..former(None)
+    };
     assert_eq!(judge(&holding(half)), Ok(()));
-    let mut agreed = holding(Content { promise: Promise::Synchronous { whole: None }, ..former(Some(501)) });
+    let mut agreed =
+        holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) });
     assert!(judge(&agreed).is_err());
     agreed.permission.loss_agreed = true;
     assert_eq!(judge(&agreed), Ok(()));
@@ -261,10 +278,11 @@ fn unique_bytes_go_only_if_nobody_was_promised_them() {
 /// An approval to lose WAL is valid only for the action that was shown.
 #[test]
 fn an_agreed_loss_counts_for_a_reinitialisation_by_name_alone() {
-    let mut agreed = holding(Content { promise: Promise::Synchronous { whole: None }, ..former(Some(501)) });
+    let mut agreed =
+        holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) });
     agreed.permission.loss_agreed = true;
     assert_eq!(judge(&agreed), Ok(()));
-    let risk = Err(Refusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) });
+    let risk = Err(RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) });
     (agreed.permission.after_failed_rewind, agreed.permission.when_diverged) = (true, true);
     for grounds in [RemovalReason::FailedRewind, RemovalReason::Diverged] {
         agreed.permission.grounds = grounds;
@@ -273,17 +291,17 @@ fn an_agreed_loss_counts_for_a_reinitialisation_by_name_alone() {
     }
     agreed.permission.grounds = RemovalReason::Reinitialize;
     agreed.permission.named = Some(name("n3"));
-    assert_eq!(judge(&agreed), Err(Refusal::NotNamed));
+    assert_eq!(judge(&agreed), Err(RemovalRefusal::NotNamed));
 }
 
 /// A repair that overwrites WAL needs the same proofs about commits, leader and lock.
 #[test]
-fn a_repair_needs_the_same_proofs_of_what_it_writes_over() {
+fn a_rewind_needs_the_same_checks_for_overwritten_data() {
     assert_eq!(judge_repair(&holding(former(Some(501)))), Ok(()));
-    let lost = Content { promise: Promise::Synchronous { whole: None }, ..former(Some(501)) };
-    assert!(matches!(judge_repair(&holding(lost)), Err(Refusal::AtRisk { .. })));
-    assert_eq!(judge_repair(&with(|e| e.turn = None)), Err(Refusal::NoTurn));
-    assert_eq!(judge_repair(&with(|e| e.leadership = None)), Err(Refusal::LeaderUnknown));
+    let lost = WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) };
+    assert!(matches!(judge_repair(&holding(lost)), Err(RemovalRefusal::AtRisk { .. })));
+    assert_eq!(judge_repair(&with(|e| e.turn = None)), Err(RemovalRefusal::NoTurn));
+    assert_eq!(judge_repair(&with(|e| e.leadership = None)), Err(RemovalRefusal::LeaderUnknown));
 }
 
 /// Without a leader, only a marked unfinished bootstrap may be moved.
@@ -291,48 +309,48 @@ fn a_repair_needs_the_same_proofs_of_what_it_writes_over() {
 fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
     let mut evidence = in_order();
     (evidence.leadership, evidence.copy) = (None, None);
-    assert_eq!(judge(&evidence), Err(Refusal::NotNamed));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::NotNamed));
     evidence.permission.grounds = RemovalReason::Diverged;
     evidence.permission.when_diverged = true;
-    assert_eq!(judge(&evidence), Err(Refusal::LeaderUnknown));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderUnknown));
     evidence.permission.grounds = RemovalReason::UnfinishedBootstrap;
-    assert_eq!(judge(&evidence), Err(Refusal::NoMarker));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoMarker));
     evidence.permission.our_marker = true;
     evidence.directory.has_version = false;
     evidence.directory.system_id = None;
     (evidence.turn, evidence.content, evidence.room) = (None, None, None);
-    assert_eq!(judge(&evidence), Err(Refusal::StoreSilent));
-    let knows = |initialize| Some(Registered { at: seconds(99), initialize });
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::StoreSilent));
+    let knows = |initialize| Some(RegisteredCluster { at: seconds(99), initialize });
     evidence.registered = knows(Initialize::Invalid);
-    assert_eq!(judge(&evidence), Err(Refusal::StoreSilent));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::StoreSilent));
     // The system identifier cannot be read, and the cluster exists.
     evidence.registered = knows(Initialize::Done(SystemId(7)));
-    assert_eq!(judge(&evidence), Err(Refusal::KnownToTheStore));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::KnownToTheStore));
     evidence.directory.system_id = Some(SystemId(7));
-    assert_eq!(judge(&evidence), Err(Refusal::KnownToTheStore));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::KnownToTheStore));
     evidence.directory.system_id = Some(SystemId(8));
     assert_eq!(judge(&evidence), Ok(()));
-    evidence.registered = Some(Registered { at: seconds(60), initialize: Initialize::Absent });
-    assert_eq!(judge(&evidence), Err(Refusal::Stale("the look at what the store knows")));
+    evidence.registered = Some(RegisteredCluster { at: seconds(60), initialize: Initialize::Absent });
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::Stale("the look at what the store knows")));
     evidence.registered = knows(Initialize::Absent);
     assert_eq!(judge(&evidence), Ok(()));
     // A copy cannot replace the directory while there is no leader.
     evidence.copy = in_order().copy;
-    assert_eq!(judge(&evidence), Err(Refusal::LeaderUnknown));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderUnknown));
     evidence.copy = None;
     evidence.directory.unknown_names = vec!["photos".into()];
-    assert_eq!(judge(&evidence), Err(Refusal::UnknownFiles("photos".into())));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::UnknownFiles("photos".into())));
 }
 
 /// Pause stops automatic actions, but not a request that names the node.
 #[test]
-fn pause_stops_automatic_grounds_only() {
+fn pause_stops_automatic_removals_only() {
     let mut evidence = in_order();
     evidence.permission.paused = true;
     assert_eq!(judge(&evidence), Ok(()));
     evidence.permission.grounds = RemovalReason::FailedRewind;
     evidence.permission.after_failed_rewind = true;
-    assert_eq!(judge(&evidence), Err(Refusal::Paused));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::Paused));
     evidence.permission.paused = false;
     assert_eq!(judge(&evidence), Ok(()));
 }
@@ -344,9 +362,9 @@ fn only_the_leader_restores_the_cluster() {
     let mut evidence = in_order();
     evidence.permission.grounds = RemovalReason::PointInTime;
     (evidence.copy, evidence.content) = (None, None);
-    assert_eq!(judge(&evidence), Err(Refusal::LeaderChanged));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderChanged));
     evidence.leadership.as_mut().expect("a leader").leader = name("n1");
     assert_eq!(judge(&evidence), Ok(()));
     evidence.turn = None;
-    assert_eq!(judge(&evidence), Err(Refusal::NoTurn));
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoTurn));
 }

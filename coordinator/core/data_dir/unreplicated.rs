@@ -5,15 +5,15 @@
 
 use dcs::{Epoch, Lsn, Timeline};
 
-use crate::data_dir::evidence::{Content, Evidence, Promise, fresh};
-use crate::data_dir::refusal::Refusal;
+use crate::data_dir::evidence::{CommitGuarantee, Evidence, WalEvidence, fresh};
+use crate::data_dir::refusal::RemovalRefusal;
 use crate::observation::LeaderHistory;
-use crate::replica::history::{Lineage, lineage};
+use crate::replica::history::{HistoryComparison, lineage};
 use crate::task::RemovalReason;
 
 /// WAL that only this directory has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unique {
+pub enum UnreplicatedWal {
     /// None.
     Nothing,
     /// All WAL after this position.
@@ -26,10 +26,10 @@ pub enum Unique {
     },
 }
 
-impl Content {
+impl WalEvidence {
     /// Returns the WAL that is not in the leader's history. `None` if that history was not read.
     #[must_use]
-    pub fn unique(&self) -> Option<Unique> {
+    pub fn unique(&self) -> Option<UnreplicatedWal> {
         let leaders = self.leaders.as_ref()?;
         let history = LeaderHistory {
             member: leaders.member.clone(),
@@ -45,19 +45,19 @@ impl Content {
         Some(match parted {
             // WAL that ends before the position where the leader left is part of the leader's
             // history.
-            Lineage::Diverged { fork } if left.is_some_and(|(_, at)| end <= *at && fork == end) => {
-                Unique::Nothing
+            HistoryComparison::Diverged { fork } if left.is_some_and(|(_, at)| end <= *at && fork == end) => {
+                UnreplicatedWal::Nothing
             }
-            Lineage::Diverged { fork } => {
+            HistoryComparison::Diverged { fork } => {
                 let on = left.filter(|(_, at)| *at == fork).map(|(timeline, _)| *timeline);
-                Unique::Beyond { fork, on }
+                UnreplicatedWal::Beyond { fork, on }
             }
-            Lineage::Agrees
+            HistoryComparison::Agrees
                 if self.timeline == leaders.timeline && end > leaders.written && self.end.is_some() =>
             {
-                Unique::Beyond { fork: leaders.written, on: None }
+                UnreplicatedWal::Beyond { fork: leaders.written, on: None }
             }
-            Lineage::Agrees => Unique::Nothing,
+            HistoryComparison::Agrees => UnreplicatedWal::Nothing,
         })
     }
 }
@@ -69,23 +69,23 @@ fn loss_is_agreed(evidence: &Evidence) -> bool {
 }
 
 /// Checks that no acknowledged commit is lost, or that two people agreed to the loss.
-pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), Refusal> {
-    let Some(content) = &evidence.content else { return Err(Refusal::HistoryUnknown) };
+pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+    let Some(content) = &evidence.content else { return Err(RemovalRefusal::HistoryUnknown) };
     fresh(evidence, content.at, "the look at what it holds")?;
     if content.is_being_rewound {
         return Ok(());
     }
     let leader = evidence.leadership.as_ref().map(|found| &found.leader);
     let Some(leaders) = content.leaders.as_ref().filter(|found| Some(&found.member) == leader) else {
-        return Err(Refusal::HistoryUnknown);
+        return Err(RemovalRefusal::HistoryUnknown);
     };
     fresh(evidence, leaders.at, "the leader's history")?;
-    let Some(unique) = content.unique() else { return Err(Refusal::HistoryUnknown) };
-    let Unique::Beyond { fork, on } = unique else { return Ok(()) };
+    let Some(unique) = content.unique() else { return Err(RemovalRefusal::HistoryUnknown) };
+    let UnreplicatedWal::Beyond { fork, on } = unique else { return Ok(()) };
     match content.promise {
-        Promise::Asynchronous => Ok(()),
-        Promise::Synchronous { whole: Some(whole) } if on.is_some_and(|on| on >= whole) => Ok(()),
-        Promise::Synchronous { .. } if loss_is_agreed(evidence) => Ok(()),
-        Promise::Synchronous { .. } => Err(Refusal::AtRisk { fork, end: content.end }),
+        CommitGuarantee::Asynchronous => Ok(()),
+        CommitGuarantee::Synchronous { whole: Some(whole) } if on.is_some_and(|on| on >= whole) => Ok(()),
+        CommitGuarantee::Synchronous { .. } if loss_is_agreed(evidence) => Ok(()),
+        CommitGuarantee::Synchronous { .. } => Err(RemovalRefusal::AtRisk { fork, end: content.end }),
     }
 }

@@ -9,10 +9,10 @@ use api::peer::PeerAnswer;
 use config::NodeName;
 use dcs::{ClusterView, Lsn, Timeline};
 
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::lately;
-use crate::postgres::Data;
+use crate::postgres::DataDirState;
 use crate::sync::candidate;
 use crate::tags::{forbids_leading, priority};
 use crate::{failsafe, slots};
@@ -33,7 +33,7 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
     if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
         return Some(obstacle);
     }
-    if !matches!(seen.data, Data::Present(_)) {
+    if !matches!(seen.data, DataDirState::Present(_)) {
         return Some(Obstacle::NoData);
     }
     let Some(running) = &seen.postgres.running else {
@@ -94,9 +94,9 @@ pub fn obstacle_of_peer(
         return Some(obstacle);
     }
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        None | Some(Asked::Waiting) => Some(Obstacle::NotAsked),
-        Some(Asked::Nothing) => Some(Obstacle::Unreachable),
-        Some(Asked::Answered(_, answer)) => answered_obstacle(seen, view, answer, ignore_lag),
+        None | Some(PeerReply::Waiting) => Some(Obstacle::NotAsked),
+        Some(PeerReply::Nothing) => Some(Obstacle::Unreachable),
+        Some(PeerReply::Answered(_, answer)) => answered_obstacle(seen, view, answer, ignore_lag),
     }
 }
 
@@ -180,13 +180,13 @@ pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
 /// Returns why an eligible member should not take over from a healthy leader: wrong timeline or
 /// full disk.
 pub fn unfit(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
-    astray(seen, name).or_else(|| is_full(seen, name).then_some(Obstacle::NoRoom))
+    timeline_obstacle(seen, name).or_else(|| is_full(seen, name).then_some(Obstacle::NoRoom))
 }
 
 /// Returns an obstacle if the member is on another timeline than this leader.
-pub fn astray(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
+pub fn timeline_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
     let cluster = seen.postgres.running.as_ref()?.timeline;
-    let Asked::Answered(_, answer) = &seen.peers.get(name)?.answer else { return None };
+    let PeerReply::Answered(_, answer) = &seen.peers.get(name)?.answer else { return None };
     let own = answer.timeline?;
     (own != cluster).then_some(Obstacle::OldTimeline { own, cluster })
 }
@@ -199,7 +199,7 @@ pub fn holders(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName
     // there.
     let mut found: Vec<(bool, u64, i64, NodeName)> = Vec::new();
     for name in view.members.keys().filter(|name| **name != seen.me.name) {
-        let Some(Asked::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
+        let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
             continue;
         };
         let complete = answer.position.is_some_and(|position| position >= end);
@@ -217,7 +217,7 @@ pub fn holders(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName
 /// Returns an eligible member that answered recently and has flushed all WAL of this stopped
 /// server.
 pub fn complete_candidate(seen: &Observation) -> Option<NodeName> {
-    let Data::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.data else { return None };
     holders(seen, control.timeline, control.end?).into_iter().find(|name| lately(seen, name))
 }
 
@@ -231,7 +231,7 @@ pub fn has_candidate(seen: &Observation) -> bool {
 }
 
 /// True if another member answered recently, can take over at once and has free disk space.
-pub fn somebody_has_room(seen: &Observation) -> bool {
+pub fn candidate_has_space(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
@@ -256,7 +256,7 @@ pub fn obstacles_text(seen: &Observation) -> String {
 }
 
 /// True if another member answered recently and could lead if its Postgres ran.
-pub fn somebody_waits(seen: &Observation) -> bool {
+pub fn has_stopped_candidate(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
@@ -266,7 +266,7 @@ pub fn somebody_waits(seen: &Observation) -> bool {
 
 /// True if this member reported that it has no free disk space either.
 fn is_full(seen: &Observation, name: &NodeName) -> bool {
-    matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(Asked::Answered(_, answer)) if answer.no_room)
+    matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(PeerReply::Answered(_, answer)) if answer.no_room)
 }
 
 #[cfg(test)]
@@ -276,15 +276,15 @@ mod tests {
     use alloc::vec;
 
     use config::ClusterConfig;
-    use dcs::{Member, Status};
+    use dcs::{Member, StatusRecord};
 
     use super::*;
     use crate::observation::Peer;
     use crate::sample::{self, name};
 
     #[test]
-    fn what_keeps_each_member_from_leading_is_told() {
-        let mut view = sample::view(Status::default());
+    fn the_obstacle_of_each_member_is_listed() {
+        let mut view = sample::view(StatusRecord::default());
         let running = Member { state: "running".to_string(), ..Member::default() };
         let tags = [("failover_priority".to_string(), serde_json::json!("0"))].into();
         view.members.insert(name("n3"), Member { tags, ..running.clone() });
@@ -299,7 +299,7 @@ mod tests {
         for (member, answer) in answers {
             view.members.insert(name(member), running.clone());
             let answer = PeerAnswer { state: "running".to_string(), ..answer };
-            let answer = Asked::Answered(sample::NOW, answer);
+            let answer = PeerReply::Answered(sample::NOW, answer);
             peers.insert(name(member), Peer { asked: sample::NOW, answer });
         }
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());

@@ -7,7 +7,7 @@ use config::NodeName;
 use dcs::{ClusterView, Failover, Moment};
 
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{STALE, unanswered, unlisted};
 use crate::sync::candidate;
@@ -28,7 +28,7 @@ pub fn overtaken(seen: &Observation) -> Option<Obstacle> {
     // server may not run yet.
     let told = seen.store.restored.is_some();
     seen.peers.iter().find_map(|(member, peer)| match &peer.answer {
-        Asked::Answered(_, answer) => {
+        PeerReply::Answered(_, answer) => {
             let timeline =
                 answer.timeline.max(answer.known.filter(|_| told)).filter(|theirs| *theirs > own)?;
             Some(Obstacle::LaterTimeline { member: member.clone(), timeline })
@@ -47,7 +47,7 @@ pub fn asked_for_now<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'
 /// Returns an obstacle if a member has just answered as a primary.
 pub fn primary_alive(seen: &Observation) -> Option<Obstacle> {
     let (name, _) = seen.peers.iter().find(|(_, peer)| {
-        matches!(&peer.answer, Asked::Answered(at, answer) if answer.primary && *at >= seen.now - STALE)
+        matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= seen.now - STALE)
     })?;
     Some(Obstacle::PrimaryAlive(name.clone()))
 }

@@ -18,10 +18,10 @@ use crate::election::checks::{
     who_may_know,
 };
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{STALE, answered, ask, unanswered};
-use crate::postgres::{Data, Process, Unfinished};
+use crate::postgres::{DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -33,23 +33,25 @@ use crate::{bootstrap, failsafe, replica, step_down, store_rollback, timeline};
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let view = seen.view();
     let control = match &seen.data {
-        Data::Empty => return bootstrap::vacant(seen, memory, &view),
-        Data::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
-        Data::Unfinished(Unfinished::Rewind) => {
+        DataDirState::Empty => return bootstrap::vacant(seen, memory, &view),
+        DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
+        DataDirState::Unfinished(Unfinished::Rewind) => {
             return Decision::wait(seen, memory, Reason::ToxicData(Unfinished::Rewind));
         }
-        Data::Unseen => return Decision::wait(seen, memory, Reason::LookFirst),
-        Data::Unreadable(why) | Data::Damaged(why) => {
+        DataDirState::Unseen => return Decision::wait(seen, memory, Reason::LookFirst),
+        DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
         }
-        Data::Present(control) => *control,
+        DataDirState::Present(control) => *control,
     };
     if let Some(decision) = initialize::decide(seen, &memory, &view, control) {
         return decision;
     }
     match seen.postgres.process {
-        Process::Gone if control.recovery_signal => restored_backup::vacant(seen, memory, &view, &control),
-        Process::Gone => start(seen, memory),
+        ProcessState::Gone if control.recovery_signal => {
+            restored_backup::vacant(seen, memory, &view, &control)
+        }
+        ProcessState::Gone => start(seen, memory),
         _ if seen.is_primary() => still_primary(seen, memory, &view),
         // This server was a primary and does not answer, so its state is unknown. Stop it. One that
         // rejects only the login of this daemon still serves clients, and is handled above.
@@ -106,7 +108,7 @@ fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision 
     if let Some(obstacle) = own_obstacle(seen, view, for_me) {
         let failed = memory.waits(seen.now, |task| matches!(task, Task::Restart { .. })).is_some();
         if obstacle == Obstacle::LowSettings && !failed {
-            return replica::restart_enlarged(seen, &memory);
+            return replica::restart_with_larger_limits(seen, &memory);
         }
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
     }
@@ -121,7 +123,7 @@ fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision 
         let (leader, until) = (promise.leader.clone(), promise.until);
         return Decision::wait(seen, memory, Reason::Promised(leader)).wake_by(until);
     }
-    if let Some((until, because)) = failsafe::leaves_alone(seen, &memory, view, for_me) {
+    if let Some((until, because)) = failsafe::outsider_wait(seen, &memory, view, for_me) {
         return Decision::wait(seen, memory, because).wake_by(until);
     }
     if for_me {
@@ -167,7 +169,9 @@ fn doubt(seen: &Observation, memory: Memory, view: &ClusterView, obstacle: Obsta
     open.retain(|name| {
         matches!(obstacle, Obstacle::PossibleLeader(_)) && !answered(seen, name, seen.now - STALE)
     });
-    let because = Reason::NotEligible(store_rollback::unheard_of(seen, &memory, view).unwrap_or(obstacle));
+    let because = Reason::NotEligible(
+        store_rollback::member_with_later_timeline(seen, &memory, view).unwrap_or(obstacle),
+    );
     let asked = ask(seen, open);
     Decision::act(seen, memory, because, asked).wake_by(seen.now + STALE)
 }
@@ -247,13 +251,13 @@ fn better_placed(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let replayed = running.and_then(|running| running.standby.as_ref()).map(|standby| standby.replayed);
     let own_time = replay_time(own, replayed);
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
-        let Some(Asked::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
+        let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
             continue;
         };
         if answer.primary {
             return Some(Obstacle::PrimaryAlive(name.clone()));
         }
-        if !candidate::compares(seen, view, name) {
+        if !candidate::must_compare_with(seen, view, name) {
             continue;
         }
         if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || answer.watchdog_failed {

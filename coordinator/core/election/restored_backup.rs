@@ -10,10 +10,10 @@ use dcs::{ClusterView, Epoch, Lsn};
 use crate::decision::Decision;
 use crate::election::{candidates, checks};
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{STALE, ask};
-use crate::postgres::Control;
+use crate::postgres::ControlData;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::candidate;
@@ -25,7 +25,7 @@ pub const RESTORED: &str = "there is a backup_label, so this is a copy that has 
 
 /// There is no leader: takes the lease, then recovers and takes writes. A start as a standby would
 /// drop the recovery target.
-pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView, control: &Control) -> Decision {
+pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView, control: &ControlData) -> Decision {
     if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::RestartInPlace { .. })) {
         let (again, because) = (failure.again, Reason::RecoveryFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
@@ -76,7 +76,7 @@ pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         Some(failure) => (Reason::RecoveryFailed(failure.what.clone()), failure.again),
         None => (Reason::RecoverBackup, seen.now),
     };
-    if peers::anybody_unasked(seen) {
+    if peers::has_unasked_member(seen) {
         let asked = peers::poll_members(seen);
         return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
     }
@@ -93,9 +93,9 @@ pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
 
 /// Returns a message if the cluster has newer data than this backup: in a member whose server runs,
 /// or according to the store.
-fn goes_further(seen: &Observation, view: &ClusterView, control: &Control) -> Option<String> {
+fn goes_further(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<String> {
     let runs = seen.peers.iter().find(|(_, peer)| {
-        matches!(&peer.answer, Asked::Answered(_, answer) if answer.position.is_some() || answer.primary)
+        matches!(&peer.answer, PeerReply::Answered(_, answer) if answer.position.is_some() || answer.primary)
     });
     if let Some((name, _)) = runs {
         return Some(alloc::format!("{name} has the cluster's data"));

@@ -15,7 +15,7 @@ use crate::election::better_placed;
 use crate::election::candidates::own_obstacle;
 use crate::election::checks::newly_listed;
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation, Peer, Voters};
+use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
 use crate::peers::{STALE, ask, ask_again, unanswered};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -34,7 +34,7 @@ pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
         return Cow::Borrowed(seen);
     };
     let mut changed = seen.clone();
-    let peer = Peer { asked: seen.now, answer: Asked::Nothing };
+    let peer = Peer { asked: seen.now, answer: PeerReply::Nothing };
     Arc::make_mut(&mut changed.peers).insert(silence.leader.clone(), peer);
     Cow::Owned(changed)
 }
@@ -82,7 +82,8 @@ fn replaceable<'a>(
     name: &NodeName,
 ) -> Option<&'a Versioned<SyncState>> {
     // Without votes, the old leader may continue for longer than its lease in failsafe mode.
-    let failsafe = failsafe::bound(seen).is_some() || Voters::of(view).is_some_and(|voters| !voters.majority);
+    let failsafe =
+        failsafe::bound(seen).is_some() || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
     let usual = primary::mode(seen) != SynchronousMode::Off
         && seen.store.reachable
         && seen.store.restored.is_none()
@@ -94,7 +95,7 @@ fn replaceable<'a>(
             && own_obstacle(seen, view, false).is_none()
             && memory.waits(seen.now, |task| matches!(task, Task::Promote { .. })).is_none()
             && newly_listed(seen, memory).is_none()
-            && store_rollback::unheard_of(seen, memory, view).is_none()
+            && store_rollback::member_with_later_timeline(seen, memory, view).is_none()
     };
     let sync = view.sync.as_ref().filter(|sync| candidate::leads(&sync.value, name.as_str()))?;
     (usual && !failsafe && able()).then_some(sync)
@@ -106,8 +107,8 @@ fn confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epo
     let mut silent = 1;
     for other in view.members.keys().filter(|other| **other != seen.me.name && *other != name) {
         match seen.peers.get(other).map(|peer| &peer.answer) {
-            Some(Asked::Answered(_, answer)) if answer.silent_leader_epoch == Some(epoch) => silent += 1,
-            Some(Asked::Nothing) => {}
+            Some(PeerReply::Answered(_, answer)) if answer.silent_leader_epoch == Some(epoch) => silent += 1,
+            Some(PeerReply::Nothing) => {}
             _ => return false,
         }
     }
@@ -154,9 +155,9 @@ pub fn is_cut_off(seen: &Observation) -> Option<bool> {
     for name in view.members.keys().filter(|name| **name != seen.me.name) {
         let peer = seen.peers.get(name).filter(|peer| seen.now.since(peer.asked) < CUT_OFF * 2)?;
         match peer.answer {
-            Asked::Answered(..) => heard += 1,
-            Asked::Nothing => {}
-            Asked::Waiting => return None,
+            PeerReply::Answered(..) => heard += 1,
+            PeerReply::Nothing => {}
+            PeerReply::Waiting => return None,
         }
     }
     Some(heard * 2 <= view.members.len())

@@ -12,7 +12,7 @@ use crate::election::{candidates, restored_backup};
 use crate::leader::stale_key;
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::{Control, ControlState, Data};
+use crate::postgres::{ControlData, ControlState, DataDirState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down::give_up;
@@ -28,7 +28,7 @@ pub fn without_data(seen: &Observation, memory: Memory, why: &str) -> Decision {
 /// Postgres stopped while this node holds the lease. Restarts it here if recovery is quick enough;
 /// otherwise lets another member lead.
 pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
-    let Data::Present(control) = &seen.data else {
+    let DataDirState::Present(control) = &seen.data else {
         return without_data(seen, memory, "the data directory is not usable");
     };
     if let Some(obstacle) = stale_key::overtaken(seen, &seen.view(), control) {
@@ -48,7 +48,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         if candidates::has_candidate(seen) || failure.times >= 2 {
             return give_up(seen, memory, because);
         }
-        if peers::anybody_unasked(seen) {
+        if peers::has_unasked_member(seen) {
             let asked = peers::poll_members(seen);
             return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
         }
@@ -57,7 +57,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
             return Decision::wait(seen, memory, because).wake_by(again);
         }
     }
-    if control.backup_label && peers::anybody_unasked(seen) {
+    if control.backup_label && peers::has_unasked_member(seen) {
         let because = Reason::CannotStart(String::from(RESTORED));
         let asked = peers::poll_members(seen);
         return Decision::act(seen, memory, because, asked).wake_by(seen.now + Duration::from_secs(1));
@@ -79,7 +79,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
             return give_up(seen, memory, because);
         }
         // Wait for the answers: they show if another member can lead.
-        if peers::anybody_unasked(seen) {
+        if peers::has_unasked_member(seen) {
             return Decision::act(seen, memory, because, asked);
         }
     }
@@ -115,12 +115,12 @@ fn standby_ended(seen: &Observation, memory: Memory) -> Decision {
 pub const TAKEOVER: Duration = Duration::from_secs(2);
 
 /// Estimated recovery time: the WAL since the last redo point, divided by the replay rate.
-pub fn recovery(control: &Control) -> Duration {
+pub fn recovery(control: &ControlData) -> Duration {
     Duration::from_millis(control.to_recover.saturating_mul(1000) / control.recovery_rate.max(1))
 }
 
 /// True if the estimated recovery takes longer than `primary_start_timeout` (at least 1 s).
-fn too_slow(seen: &Observation, control: &Control) -> bool {
+fn too_slow(seen: &Observation, control: &ControlData) -> bool {
     let budget = seen.settings.primary_start_timeout.max(Duration::from_secs(1));
     seen.settings.primary_start_timeout.is_zero() || recovery(control) > budget
 }
@@ -134,13 +134,12 @@ const FROZEN: Duration = Duration::from_secs(1);
 /// stopped the postmaster.
 pub fn silent(seen: &Observation, memory: Memory) -> Decision {
     // A promotion needs a login, so only a primary can continue without one.
-    let primary = matches!(&seen.data, Data::Present(control) if !control.standby_signal);
+    let primary = matches!(&seen.data, DataDirState::Present(control) if !control.standby_signal);
     if let Some(why) = seen.postgres.locked_out.clone().filter(|_| primary) {
         return Decision::wait(seen, memory, Reason::LockedOut(why));
     }
     let frozen = seen.postgres.frozen;
-    let recovers =
-        matches!(&seen.data, Data::Present(control) if control.state == ControlState::InCrashRecovery);
+    let recovers = matches!(&seen.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
     let patience = seen.settings.primary_start_timeout.max(Duration::from_secs(1));
     let budget = match frozen {
@@ -154,11 +153,11 @@ pub fn silent(seen: &Observation, memory: Memory) -> Decision {
     }
     // A standby may need a primary to become consistent, and other members may wait for this
     // leader. Release the lease, so that they can elect the best standby.
-    let standby = matches!(&seen.data, Data::Present(control) if control.standby_signal);
-    if spent && standby && candidates::somebody_waits(seen) {
+    let standby = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal);
+    if spent && standby && candidates::has_stopped_candidate(seen) {
         return give_up(seen, memory, Reason::NeverConsistent);
     }
-    if spent && frozen && !peers::anybody_unasked(seen) {
+    if spent && frozen && !peers::has_unasked_member(seen) {
         // No other member can lead. Kill the stopped postmaster; it is then restarted here.
         return step_down::stop(seen, memory, Reason::PostmasterFrozen, StopMode::Immediate);
     }

@@ -8,9 +8,9 @@ use core::time::Duration;
 
 use crate::decision::Decision;
 use crate::election::candidates;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::postgres::Process;
+use crate::postgres::ProcessState;
 use crate::reason::Reason;
 use crate::sync::primary;
 use crate::task::StopMode;
@@ -21,8 +21,8 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Returns what is missing while this node waits for the operator to ask for a new copy.
 pub fn holds<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a String> {
-    let asked_for = matches!(memory.intent, Some(Intent::Reinitialize { .. }));
-    let idle = seen.postgres.process == Process::Gone && !seen.holds_lease();
+    let asked_for = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }));
+    let idle = seen.postgres.process == ProcessState::Gone && !seen.holds_lease();
     seen.disk.deleted.as_ref().filter(|_| idle && !asked_for)
 }
 
@@ -34,7 +34,7 @@ pub fn lead(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
         let alone = |obstacles| Reason::VanishedAlone { what: what.into(), obstacles };
         return wait_for_candidate(seen, memory, because, alone);
     }
-    memory.intent = Some(Intent::GiveUp(because.clone()));
+    memory.intent = Some(StopIntent::GiveUp(because.clone()));
     step_down::stop(seen, memory, because, StopMode::Fast)
 }
 

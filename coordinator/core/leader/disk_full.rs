@@ -8,7 +8,7 @@ use dcs::Moment;
 use crate::decision::Decision;
 use crate::election::candidates;
 use crate::leader::handover;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::peers;
 use crate::reason::Reason;
@@ -23,10 +23,10 @@ const CALM: Duration = Duration::from_secs(60);
 /// Hands leadership to a member that has free disk space, if there is one.
 pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let lately = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < CALM);
-    if !seen.disk.full || lately || !candidates::somebody_has_room(seen) {
+    if !seen.disk.full || lately || !candidates::candidate_has_space(seen) {
         return None;
     }
-    let intent = Intent::HandOver { revision: None, candidate: None, since: seen.now };
+    let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };
     let mut memory = memory.clone();
     memory.intent = Some(intent);
     Some(handover::go_on(seen, memory, None, None, seen.now))

@@ -12,10 +12,10 @@ use dcs::{Lsn, Moment, Revision};
 
 use crate::decision::Decision;
 use crate::election::candidates::holders;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::peers::{ask, nobody_to_ask, unanswered};
-use crate::postgres::{Control, ControlState, Data, Process};
+use crate::peers::{ask, no_member_to_ask, unanswered};
+use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down;
@@ -49,7 +49,7 @@ pub fn go_on(
         Some(_) => Reason::HandOver { to: candidate.map(ToString::to_string) },
         None => without_request(seen),
     };
-    if seen.postgres.process != Process::Gone {
+    if seen.postgres.process != ProcessState::Gone {
         let kept = seen.jobs.ended.as_ref().and_then(|ended| ended.kept.clone());
         if let (Some(revision), Some(why)) = (revision, kept) {
             // The clients go on with their transactions, so the switchover does not take place.
@@ -70,8 +70,8 @@ pub fn go_on(
         return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
     }
     let control = match &seen.data {
-        Data::Present(control) => control,
-        Data::Unseen => return Decision::wait(seen, memory, because),
+        DataDirState::Present(control) => control,
+        DataDirState::Unseen => return Decision::wait(seen, memory, because),
         _ => return step_down::release(seen, memory, because, None),
     };
     if control.state != ControlState::ShutDown {
@@ -81,10 +81,10 @@ pub fn go_on(
         return step_down::release(seen, memory, Reason::HandOverLease { to }, Some(control.checkpoint));
     }
     let stopped = seen.jobs.ended.as_ref().map_or(since, |ended| ended.at).max(since);
-    if seen.now.since(stopped) >= CONFIRM || nobody_to_ask(seen) {
+    if seen.now.since(stopped) >= CONFIRM || no_member_to_ask(seen) {
         return unconfirmed(seen, memory, revision, control.checkpoint);
     }
-    if let Some(Intent::HandOver { since, .. }) = &mut memory.intent
+    if let Some(StopIntent::HandOver { since, .. }) = &mut memory.intent
         && seen.jobs.ended.is_some()
     {
         // Count the time to confirm from the stop, not from the request.
@@ -97,7 +97,7 @@ pub fn go_on(
 
 /// Returns a member that can lead and has this server's last checkpoint: the named candidate, or
 /// the preferred member.
-fn successor(seen: &Observation, control: &Control, candidate: Option<&str>) -> Option<NodeName> {
+fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>) -> Option<NodeName> {
     let end = control.end.unwrap_or(Lsn(control.checkpoint.0.saturating_add(1)));
     let mut holders = holders(seen, control.timeline, end).into_iter();
     holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
@@ -105,9 +105,9 @@ fn successor(seen: &Observation, control: &Control, candidate: Option<&str>) -> 
 
 /// Returns the next leader while this server has written its shutdown checkpoint but still runs.
 pub fn next_leader(seen: &Observation, memory: &Memory) -> Option<NodeName> {
-    let Data::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.data else { return None };
     let candidate = match &memory.intent {
-        Some(Intent::HandOver { candidate, .. }) => candidate.as_deref(),
+        Some(StopIntent::HandOver { candidate, .. }) => candidate.as_deref(),
         _ => None,
     };
     successor(seen, control, candidate).filter(|_| control.state == ControlState::ShutDown)

@@ -8,7 +8,7 @@ use config::{NodeName, SynchronousMode};
 use dcs::{ClusterView, SyncState, Timeline};
 
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::step::Step;
 use crate::store_rollback;
@@ -41,7 +41,7 @@ fn turning(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<
 
 /// What a standby whose node holds the lease must do before its promotion.
 #[derive(Debug)]
-pub enum Right {
+pub enum PromotionCheck {
     /// It can be promoted now.
     Has,
     /// First write this sync record, which allows only this node to lead. It will have commits that
@@ -59,41 +59,41 @@ pub enum Right {
 
 /// Decides if a standby whose node holds the lease may be promoted.
 #[must_use]
-pub fn to_promote(seen: &Observation, memory: &Memory, view: &ClusterView) -> Right {
+pub fn to_promote(seen: &Observation, memory: &Memory, view: &ClusterView) -> PromotionCheck {
     let guard = view.sync.as_ref().map(|sync| sync.revision);
     if let Some(obstacle) = store_rollback::obstacle(seen, view, seen.lease.map(|held| held.epoch)) {
-        return Right::Refused(obstacle);
+        return PromotionCheck::Refused(obstacle);
     }
     let Some(record) = record(seen, view) else {
         return match primary::mode(seen) {
             // The replaced leader may still wait for standbys, because it does not know the new mode.
-            SynchronousMode::Off if replaced_lately(seen, memory) => Right::Waits,
-            SynchronousMode::Off => Right::Has,
-            _ if primary::behind(seen, view) || precedes(view, seen) => Right::Waits,
-            _ => Right::After(primary::alone(seen, guard, None)),
+            SynchronousMode::Off if replaced_lately(seen, memory) => PromotionCheck::Waits,
+            SynchronousMode::Off => PromotionCheck::Has,
+            _ if primary::behind(seen, view) || precedes(view, seen) => PromotionCheck::Waits,
+            _ => PromotionCheck::After(primary::alone(seen, guard, None)),
         };
     };
     // The write that removed the replaced leader's key has changed the record's revision.
     if primary::behind(seen, view) || replaced_lately(seen, memory) && precedes(view, seen) {
-        return Right::Waits;
+        return PromotionCheck::Waits;
     }
     if let Some(obstacle) = membership(seen, view, &seen.me.name) {
-        return Right::Refused(obstacle);
+        return PromotionCheck::Refused(obstacle);
     }
     if alone(record, seen.me.name.as_str()) && !primary::in_doubt(seen, view) {
-        return Right::Has;
+        return PromotionCheck::Has;
     }
     match votes(seen, view) {
-        Some(_) if stale(seen, view, record) => return Right::Asks,
-        Some(obstacle) => return Right::Refused(obstacle),
-        None if needed(seen, view) > 0 && stale(seen, view, record) => return Right::Asks,
+        Some(_) if stale(seen, view, record) => return PromotionCheck::Asks,
+        Some(obstacle) => return PromotionCheck::Refused(obstacle),
+        None if needed(seen, view) > 0 && stale(seen, view, record) => return PromotionCheck::Asks,
         None => {}
     }
     let turning = turning(seen, memory, view);
     if !turning.is_empty() {
-        return Right::Awaits(turning);
+        return PromotionCheck::Awaits(turning);
     }
-    Right::After(primary::alone(seen, guard, whole(seen, view, record)))
+    PromotionCheck::After(primary::alone(seen, guard, whole(seen, view, record)))
 }
 
 /// True if this node replaced a leader whose lease may still be valid.
@@ -124,6 +124,6 @@ fn stale(seen: &Observation, view: &ClusterView, record: &SyncState) -> bool {
     others.into_iter().any(|(name, _)| {
         seen.peers
             .get(name)
-            .is_none_or(|peer| seen.now.since(peer.asked) > FRESH || peer.answer == Asked::Waiting)
+            .is_none_or(|peer| seen.now.since(peer.asked) > FRESH || peer.answer == PeerReply::Waiting)
     })
 }

@@ -20,13 +20,13 @@ use dcs::{Epoch, Moment};
 
 use crate::decision::Decision;
 use crate::election::{candidates, silent_leader};
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::postgres::{Data, Process, Running};
+use crate::postgres::{DataDirState, ProcessState, RunningPostgres};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down::give_up;
-use crate::sync::client_gate::Verdict;
+use crate::sync::client_gate::GateVerdict;
 use crate::sync::{client_gate, primary};
 use crate::task::{StopMode, Task};
 use crate::{failsafe, peers, step_down, system_id};
@@ -36,10 +36,10 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else {
         return Decision::wait(seen, memory, Reason::LeaseLost);
     };
-    if let Some(Intent::HandOver { revision, candidate, since }) = memory.intent.clone() {
+    if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
         return handover::go_on(seen, memory, revision, candidate.as_deref(), since);
     }
-    if let Some(Intent::GiveUp(because)) = memory.intent.clone() {
+    if let Some(StopIntent::GiveUp(because)) = memory.intent.clone() {
         return give_up(seen, memory, because);
     }
     if let Some(why) = seen.me.withheld.first().filter(|_| seen.store.reachable) {
@@ -48,14 +48,16 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         }
         // A safety setting cannot be applied on this node, so hand leadership to a member that can
         // apply it.
-        let intent = Intent::HandOver { revision: None, candidate: None, since: seen.now };
+        let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };
         memory.intent = Some(intent);
         return handover::go_on(seen, memory, None, None, seen.now);
     }
-    if let Some(what) = seen.disk.deleted.as_ref().filter(|_| seen.postgres.process == Process::Postmaster) {
+    if let Some(what) =
+        seen.disk.deleted.as_ref().filter(|_| seen.postgres.process == ProcessState::Postmaster)
+    {
         return data_dir_missing::lead(seen, memory, what);
     }
-    if let (Data::Present(control), Process::Gone) = (&seen.data, seen.postgres.process)
+    if let (DataDirState::Present(control), ProcessState::Gone) = (&seen.data, seen.postgres.process)
         && let Some(because) = system_id::mismatch(&seen.view(), control)
     {
         // The data directory belongs to another cluster. Do not serve clients from it under this
@@ -65,24 +67,28 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let read_again = read_again(seen, &memory);
     match &seen.data {
         _ if read_again.is_some() => {}
-        Data::Empty => return crash::without_data(seen, memory, "the data directory is gone"),
-        Data::Damaged(why) if seen.postgres.process == Process::Postmaster => return mend(seen, memory, why),
-        Data::Unreadable(why) | Data::Damaged(why) => return unreadable(seen, memory, why),
-        Data::Unfinished(_) => {
+        DataDirState::Empty => return crash::without_data(seen, memory, "the data directory is gone"),
+        DataDirState::Damaged(why) if seen.postgres.process == ProcessState::Postmaster => {
+            return mend(seen, memory, why);
+        }
+        DataDirState::Unreadable(why) | DataDirState::Damaged(why) => return unreadable(seen, memory, why),
+        DataDirState::Unfinished(_) => {
             let failed = memory.failed(|task| matches!(task, Task::Initdb | Task::FirstStart { .. }));
             return match failed.map(|failure| failure.what.clone()) {
                 Some(why) => crash::without_data(seen, memory, &why),
                 None => unreadable(seen, memory, "the data directory is not usable"),
             };
         }
-        Data::Present(_) if seen.settings.standby_cluster.is_some() => {
+        DataDirState::Present(_) if seen.settings.standby_cluster.is_some() => {
             return standby_cluster::lead(seen, memory, epoch);
         }
-        Data::Present(_) if memory.bootstrap.running && seen.postgres.process == Process::Gone => {
+        DataDirState::Present(_)
+            if memory.bootstrap.running && seen.postgres.process == ProcessState::Gone =>
+        {
             let steps = [Step::Begin(Task::FirstStart { epoch })];
             return Decision::act(seen, memory, Reason::FoundCluster, steps);
         }
-        Data::Unseen | Data::Present(_) => {}
+        DataDirState::Unseen | DataDirState::Present(_) => {}
     }
     let decision = silent_leader::ask_if_cut_off(seen, run(seen, memory, epoch));
     read_again.into_iter().fold(decision, Decision::wake_by)
@@ -90,7 +96,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
 
 /// Makes Postgres the primary, or keeps it running.
 fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
-    let known = seen.postgres.process == Process::Gone || seen.postgres.running.is_some();
+    let known = seen.postgres.process == ProcessState::Gone || seen.postgres.running.is_some();
     if known
         && !seen.is_primary()
         && let Some(decision) = stale_key::ask_members_first(seen, &mut memory)
@@ -98,13 +104,13 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
         return decision;
     }
     match (seen.postgres.process, &seen.postgres.running) {
-        (Process::Gone, _) if memory.intent == Some(Intent::Resume(epoch)) => {
+        (ProcessState::Gone, _) if memory.intent == Some(StopIntent::Resume(epoch)) => {
             resume::start(seen, memory, epoch)
         }
-        (Process::Gone, _) => crash::stopped(seen, memory, epoch),
+        (ProcessState::Gone, _) => crash::stopped(seen, memory, epoch),
         (_, Some(running)) if running.standby.is_none() => serve(seen, memory, epoch, running),
         // The decision for a standby depends on its control file, which was not read yet.
-        (_, Some(_)) if !matches!(seen.data, Data::Present(_)) => {
+        (_, Some(_)) if !matches!(seen.data, DataDirState::Present(_)) => {
             Decision::wait(seen, memory, Reason::LookFirst)
         }
         (_, Some(_)) => promote::promote(seen, memory, epoch),
@@ -117,7 +123,7 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
 fn fencer_starts(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let taken_back = seen.lease.is_some_and(|held| held.revision.0 != held.epoch.0);
     let until = memory.lease.held_since? + seen.settings.ttl / 3;
-    let may_serve = seen.postgres.process == Process::Postmaster && seen.standby().is_none();
+    let may_serve = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
     (taken_back && may_serve && seen.now < until).then_some(until)
 }
 
@@ -128,13 +134,13 @@ const UNREADABLE: Duration = Duration::from_secs(5);
 /// Returns until when an unreadable data directory of a running server is ignored.
 fn read_again(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let until = memory.leader.unreadable_since? + UNREADABLE;
-    (seen.postgres.process == Process::Postmaster && seen.now < until).then_some(until)
+    (seen.postgres.process == ProcessState::Postmaster && seen.now < until).then_some(until)
 }
 
 /// The data directory cannot be read, for example because the disk does not answer. A running
 /// primary continues until another member can lead.
 fn unreadable(seen: &Observation, memory: Memory, why: &str) -> Decision {
-    let runs = seen.postgres.process == Process::Postmaster && seen.standby().is_none();
+    let runs = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
     if !runs || candidates::has_candidate(seen) {
         return crash::without_data(seen, memory, why);
     }
@@ -150,7 +156,7 @@ fn mend(seen: &Observation, mut memory: Memory, why: &str) -> Decision {
     let tried = seen.jobs.ended.as_ref().is_some_and(|ended| ended.task == Task::Checkpoint);
     if tried && candidates::has_candidate(seen) {
         let because = Reason::CannotStart(String::from(why));
-        memory.intent = Some(Intent::GiveUp(because.clone()));
+        memory.intent = Some(StopIntent::GiveUp(because.clone()));
         return step_down::stop(seen, memory, because, StopMode::Fast);
     }
     let checkpoint = (seen.jobs.running.is_none() && !tried).then_some(Step::Begin(Task::Checkpoint));
@@ -160,7 +166,7 @@ fn mend(seen: &Observation, mut memory: Memory, why: &str) -> Decision {
 }
 
 /// Normal cycle of a leader whose Postgres is a running primary.
-fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running) -> Decision {
+fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &RunningPostgres) -> Decision {
     memory.intent = None;
     memory.election.lease_free_since = None;
     let view = seen.view();
@@ -181,8 +187,8 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
         return decision;
     }
     let held_back = match client_gate::judge(seen, &mut memory, &view, epoch, running) {
-        Some(Verdict::Admit) => return client_gate::open(seen, memory),
-        Some(Verdict::Hold(because)) => Some(because),
+        Some(GateVerdict::Admit) => return client_gate::open(seen, memory),
+        Some(GateVerdict::Hold(because)) => Some(because),
         None => None,
     };
     let mut sync = primary::keep(seen, &mut memory, &view, epoch, running);
@@ -199,7 +205,7 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
             .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),
         _ if sync.blocked => Decision::act(seen, memory, Reason::NobodyAcknowledges, steps),
         _ => {
-            let because = switchover::readies(seen, &memory).unwrap_or(Reason::Leading);
+            let because = switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Leading);
             Decision::act(seen, memory, because, steps)
         }
     };
@@ -213,7 +219,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use config::ClusterConfig;
-    use dcs::{Revision, Status};
+    use dcs::{Revision, StatusRecord};
 
     use super::*;
     use crate::observation::HeldLease;
@@ -222,7 +228,7 @@ mod tests {
     /// The daemon of `n2` has restarted. Its fencer is not there yet, and Postgres was not asked.
     #[test]
     fn a_running_server_is_not_stopped_before_the_new_daemon_knows_it() {
-        let mut view = sample::view(Status::default());
+        let mut view = sample::view(StatusRecord::default());
         view.leader.iter_mut().for_each(|leader| leader.name = sample::name("n2"));
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         let (soft, hard) = (seen.now + seen.settings.ttl, seen.now + seen.settings.ttl);

@@ -8,12 +8,12 @@ use config::NodeName;
 use dcs::Epoch;
 
 use crate::decision::Decision;
-use crate::leader::may_promote::Right;
+use crate::leader::may_promote::PromotionCheck;
 use crate::leader::{may_promote, resume};
-use crate::memory::{Intent, Memory, ReplacedSyncRecord};
+use crate::memory::{Memory, ReplacedSyncRecord, StopIntent};
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
-use crate::postgres::Process;
+use crate::postgres::ProcessState;
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::task::{StopMode, Task};
@@ -30,7 +30,7 @@ const UNHEARD: Duration = Duration::from_millis(100);
 pub fn outlives_its_lease(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let ended = seen.jobs.ended.as_ref()?;
     let failed = matches!(ended.task, Task::Promote { .. }) && ended.failure.is_some();
-    let lives = seen.postgres.process != Process::Gone;
+    let lives = seen.postgres.process != ProcessState::Gone;
     let stops = failed && lives && !seen.holds_lease() && !seen.settings.pause;
     let stop = [Step::Begin(Task::Stop(StopMode::Immediate))];
     stops.then(|| Decision::act(seen, memory.clone(), Reason::CancelJob, stop))
@@ -59,38 +59,38 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
         }
         None => return Decision::wait(seen, memory, Reason::PromoteWithLease),
     }
-    memory.intent = memory.intent.filter(|intent| matches!(intent, Intent::Resume(_)));
+    memory.intent = memory.intent.filter(|intent| matches!(intent, StopIntent::Resume(_)));
     memory.leader.checkpoint_epoch = None;
-    entitled(seen, memory, epoch)
+    promote_if_allowed(seen, memory, epoch)
 }
 
 /// Promotes a standby under the lease, unless others may have acknowledged commits that it lacks.
-pub fn entitled(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
+pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     if seen.postgres.running.as_ref().is_some_and(|running| running.insufficient) {
-        return replica::restart_enlarged(seen, &memory);
+        return replica::restart_with_larger_limits(seen, &memory);
     }
     let view = seen.view();
     let right = may_promote::to_promote(seen, &memory, &view);
-    if matches!(right, Right::Has | Right::After(_))
+    if matches!(right, PromotionCheck::Has | PromotionCheck::After(_))
         && let Some(decision) = resume::stop(seen, &memory, epoch)
     {
         return decision;
     }
     let promote = timeline::promotion(seen, &memory, epoch);
     match right {
-        Right::Has => Decision::act(seen, memory, Reason::PromoteWithLease, promote),
-        Right::After(step) => {
+        PromotionCheck::Has => Decision::act(seen, memory, Reason::PromoteWithLease, promote),
+        PromotionCheck::After(step) => {
             memory.sync.replaced_record = ReplacedSyncRecord::note(seen, &memory, &view);
             let steps = [step].into_iter().chain(promote);
             Decision::act(seen, memory, Reason::PromoteWithLease, steps)
         }
-        Right::Waits => Decision::wait(seen, memory, Reason::PromoteWithLease),
-        Right::Asks => {
+        PromotionCheck::Waits => Decision::wait(seen, memory, Reason::PromoteWithLease),
+        PromotionCheck::Asks => {
             let asked = peers::ask_again(seen, Duration::from_secs(1));
             Decision::act(seen, memory, Reason::AskOthers, asked)
                 .wake_by(seen.now + Duration::from_millis(500))
         }
-        Right::Awaits(mut turning) => {
+        PromotionCheck::Awaits(mut turning) => {
             let held = memory.lease.held_since.map_or(Duration::ZERO, |since| seen.now.since(since));
             let pause = (held / 5).max(TURNING);
             let lately =
@@ -102,7 +102,7 @@ pub fn entitled(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decisio
             };
             Decision::act(seen, memory, Reason::PromoteWithLease, asked).wake_by(seen.now + pause)
         }
-        Right::Refused(obstacle) => {
+        PromotionCheck::Refused(obstacle) => {
             step_down::release(seen, memory, Reason::LeaseWithoutRight(obstacle), None)
         }
     }

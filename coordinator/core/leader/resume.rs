@@ -8,12 +8,12 @@ use dcs::{ClusterView, Epoch};
 
 use crate::decision::Decision;
 use crate::leader::crash;
-use crate::memory::{Intent, Memory};
-use crate::observation::{Asked, Observation};
-use crate::postgres::Data;
+use crate::memory::{Memory, StopIntent};
+use crate::observation::{Observation, PeerReply};
+use crate::postgres::DataDirState;
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::sync::resolver::Wait;
+use crate::sync::resolver::RequiredAcks;
 use crate::sync::standby_names::text;
 use crate::sync::{client_gate, primary};
 use crate::task::{StopMode, Task};
@@ -36,13 +36,14 @@ pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
         view.claim == running.timeline && timeline::used(seen, memory, Some(epoch)) <= running.timeline;
     // A data directory restored from an old copy lacks WAL that others have on the same timeline.
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
-        Asked::Answered(_, answer) => answer.position,
+        PeerReply::Answered(_, answer) => answer.position,
         _ => None,
     });
     let complete = answers.chain(view.status.optime).all(|position| position <= running.position);
     // The restart repeats recovery from the last redo point, so it must be short. A promotion needs
     // none.
-    let quick = matches!(&seen.data, Data::Present(control) if crash::recovery(control) <= crash::TAKEOVER);
+    let quick =
+        matches!(&seen.data, DataDirState::Present(control) if crash::recovery(control) <= crash::TAKEOVER);
     (free && alone && latest && complete && quick).then(|| {
         let mut memory = memory.clone();
         memory.intent = tried(epoch);
@@ -58,11 +59,11 @@ fn names(seen: &Observation, view: &ClusterView) -> Option<Step> {
     let record = primary::mine(seen, view).filter(|record| !record.value.standbys.is_empty())?;
     let (names, count) = (record.value.standbys.clone(), record.value.standbys.len());
     let any = primary::mode(seen) == SynchronousMode::Quorum;
-    Some(Step::SetNames(text(&Wait::of(names, count), any)))
+    Some(Step::SetNames(text(&RequiredAcks::of(names, count), any)))
 }
 
-const fn tried(epoch: Epoch) -> Option<Intent> {
-    Some(Intent::Resume(epoch))
+const fn tried(epoch: Epoch) -> Option<StopIntent> {
+    Some(StopIntent::Resume(epoch))
 }
 
 /// Starts the stopped server as primary. If that fails, starts it as a standby, which is then

@@ -13,7 +13,7 @@ use crate::election::candidates::own_lag;
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
-use crate::postgres::{Control, Data};
+use crate::postgres::{ControlData, DataDirState};
 use crate::reason::Reason;
 use crate::replica::rejoin::ran_as_standby;
 use crate::step::Step;
@@ -35,7 +35,7 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     if let Some(why) = seen.me.withheld.first().filter(|_| !seen.may_write()) {
         return hand_back(seen, memory, &view, Reason::NotEligible(Obstacle::Withheld(why.clone())));
     }
-    let (Some(leader), Data::Present(control)) = (&view.leader, &seen.data) else {
+    let (Some(leader), DataDirState::Present(control)) = (&view.leader, &seen.data) else {
         return Decision::wait(seen, memory, Reason::NothingToOffer);
     };
     if let Some(because) = system_id::mismatch(&view, control) {
@@ -83,7 +83,7 @@ pub fn key_returned(seen: &Observation, memory: &Memory) -> bool {
 
 /// Returns why this node must not use its leader key: another member was promoted since, or this
 /// node is not in the sync record.
-pub fn overtaken(seen: &Observation, view: &ClusterView, control: &Control) -> Option<Obstacle> {
+pub fn overtaken(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<Obstacle> {
     let own = seen.timeline();
     let cluster = view.timeline();
     let key = view.leader.as_ref().map(|leader| leader.epoch);
@@ -107,8 +107,8 @@ pub fn overtaken(seen: &Observation, view: &ClusterView, control: &Control) -> O
 /// standby that lags too far; a manual failover does.
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
-    let later =
-        store_rollback::unheard_of(seen, memory, &seen.view()).or_else(|| own_lag(seen, &seen.view()));
+    let later = store_rollback::member_with_later_timeline(seen, memory, &seen.view())
+        .or_else(|| own_lag(seen, &seen.view()));
     let later = later.map(Reason::LeaseWithoutRight);
     let mut open = peers::unanswered(seen, &seen.view(), since);
     open.extend(peers::unlisted(seen, memory, &seen.view(), since));

@@ -13,7 +13,7 @@ use crate::election::candidates;
 use crate::leader::{crash, switchover, upkeep};
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::{Process, Running, Upstream};
+use crate::postgres::{ProcessState, RunningPostgres, Upstream};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::task::{StopMode, Task};
@@ -42,7 +42,7 @@ pub fn leads(seen: &Observation) -> bool {
 /// Entry point for the leader of a standby cluster that has data.
 pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
     match (seen.postgres.process, &seen.postgres.running) {
-        (Process::Gone, _) => start(seen, memory),
+        (ProcessState::Gone, _) => start(seen, memory),
         (_, Some(running)) if running.standby.is_none() => demote(seen, memory),
         (_, Some(running)) => serve(seen, memory, epoch, running),
         // The server may be a primary: another process started it, or it does not answer. Stop it.
@@ -73,7 +73,7 @@ fn start(seen: &Observation, memory: Memory) -> Decision {
 }
 
 /// Normal cycle of the leader of a standby cluster.
-fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running) -> Decision {
+fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &RunningPostgres) -> Decision {
     (memory.intent, memory.election.lease_free_since, memory.lease.old_key_adopted_at) = (None, None, None);
     memory.bootstrap.running = false;
     let wanted = source(seen);

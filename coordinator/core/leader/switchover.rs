@@ -9,9 +9,9 @@ use config::NodeName;
 use dcs::{ClusterView, Failover, Moment, Revision, Versioned};
 
 use crate::decision::Decision;
-use crate::election::candidates::{astray, obstacle_of_peer, unfit};
-use crate::memory::{Intent, Memory, SwitchoverCheckpoints};
-use crate::observation::{Asked, Observation};
+use crate::election::candidates::{obstacle_of_peer, timeline_obstacle, unfit};
+use crate::memory::{Memory, StopIntent, SwitchoverCheckpoints};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
 use crate::peers::{ask, unanswered};
 use crate::reason::Reason;
@@ -95,8 +95,8 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
     let waited = seen.now.since(readied.map_or(since, |ready| ready.ended.max(since)));
     let obstacles = impossible(seen, request);
     let arrives = match &obstacles {
-        Some(_) => waited < ARRIVE && somebody_arrives(seen, request),
-        None => waited < CONNECT && !somebody_streams(seen, request),
+        Some(_) => waited < ARRIVE && candidate_is_ready_soon(seen, request),
+        None => waited < CONNECT && !candidate_streams(seen, request),
     };
     let lacking = slots_left_behind(seen, request);
     match obstacles {
@@ -108,7 +108,7 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
         None if lacking.is_some() && readied.is_none() => {
             clear(Reason::HandOverImpossible(lacking.unwrap_or_default()))
         }
-        None if !arrives && !somebody_streams(seen, request) => clear(Reason::HandOverImpossible(
+        None if !arrives && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
             String::from("no member that could take over streams from here, so none would get the last WAL"),
         )),
         _ if arrives => {
@@ -118,7 +118,9 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
         }
         // Continue with the normal cycle: it updates the sync record, which the checkpoint may have
         // delayed.
-        Some(_) if readied.is_some() && waited < ARRIVE && somebody_is_unnamed(seen, request) => None,
+        Some(_) if readied.is_some() && waited < ARRIVE && candidate_is_not_synchronous(seen, request) => {
+            None
+        }
         Some(why) => clear(Reason::HandOverImpossible(why)),
         None => get_ready(seen, &memory, failover, readied)
             .or_else(|| Some(begin(seen, &memory, failover.revision, request.candidate.clone()))),
@@ -169,7 +171,7 @@ fn is_due(seen: &Observation, failover: &Versioned<Failover>, begun: bool) -> Re
 
 /// Returns the reason to report while a switchover waits for a checkpoint. This can take minutes,
 /// and the leader serves clients meanwhile.
-pub fn readies(seen: &Observation, memory: &Memory) -> Option<Reason> {
+pub fn checkpoint_reason(seen: &Observation, memory: &Memory) -> Option<Reason> {
     let asked = seen.view().failover.as_ref().map(|failover| failover.revision);
     let ours = asked.is_some() && asked == memory.leader.switchover_checkpoints.map(|ready| ready.request);
     (ours && is_readying(seen)).then_some(Reason::HandOverReadies)
@@ -191,7 +193,7 @@ fn is_readying(seen: &Observation) -> bool {
 
 fn begin(seen: &Observation, memory: &Memory, revision: Revision, candidate: Option<String>) -> Decision {
     let because = Reason::HandOver { to: candidate.clone() };
-    let intent = Intent::HandOver { revision: Some(revision), candidate, since: seen.now };
+    let intent = StopIntent::HandOver { revision: Some(revision), candidate, since: seen.now };
     let mut memory = memory.clone();
     memory.intent = Some(intent);
     Decision::act(seen, memory, because, [Step::Begin(Task::Stop(StopMode::Handover))])
@@ -228,7 +230,7 @@ fn impossible(seen: &Observation, request: &Failover) -> Option<String> {
 }
 
 /// True if a candidate is missing only in the sync record.
-fn somebody_is_unnamed(seen: &Observation, request: &Failover) -> bool {
+fn candidate_is_not_synchronous(seen: &Observation, request: &Failover) -> bool {
     let view = seen.view();
     let unnamed =
         |name| matches!(obstacle_of_peer(seen, &view, name, false), Some(Obstacle::NotSynchronous { .. }));
@@ -237,10 +239,10 @@ fn somebody_is_unnamed(seen: &Observation, request: &Failover) -> bool {
 
 /// True if a candidate may be ready soon. It is not yet on the leader's timeline, as after a leader
 /// change, or it did not answer once.
-fn somebody_arrives(seen: &Observation, request: &Failover) -> bool {
+fn candidate_is_ready_soon(seen: &Observation, request: &Failover) -> bool {
     let view = seen.view();
     candidates(seen, &view, request).any(|name| match obstacle_of_peer(seen, &view, name, false) {
-        None => astray(seen, name).is_some(),
+        None => timeline_obstacle(seen, name).is_some(),
         Some(Obstacle::NotRunning(state)) => state == "unknown",
         Some(obstacle) => obstacle == Obstacle::Unreachable,
     })
@@ -266,14 +268,14 @@ fn slots_left_behind(seen: &Observation, request: &Failover) -> Option<String> {
 
 /// True if a candidate that can take over streams from this server. Always true in a standby
 /// cluster, which writes nothing here.
-fn somebody_streams(seen: &Observation, request: &Failover) -> bool {
+fn candidate_streams(seen: &Observation, request: &Failover) -> bool {
     if seen.settings.standby_cluster.is_some() {
         return true;
     }
     let view = seen.view();
     let streams = |name: &NodeName| {
         let answer = seen.peers.get(name).map(|peer| &peer.answer);
-        matches!(answer, Some(Asked::Answered(_, answer)) if answer.streaming)
+        matches!(answer, Some(PeerReply::Answered(_, answer)) if answer.streaming)
     };
     candidates(seen, &view, request)
         .any(|name| streams(name) && obstacle_of_peer(seen, &view, name, false).is_none())

@@ -8,7 +8,7 @@ use dcs::{ClusterView, Epoch, Initialize};
 
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::Running;
+use crate::postgres::RunningPostgres;
 use crate::slots;
 use crate::step::Step;
 use crate::task::Task;
@@ -23,7 +23,7 @@ pub fn upkeep(
     memory: &mut Memory,
     epoch: Epoch,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
 ) -> Vec<Step> {
     let mut steps = Vec::new();
     if !matches!(view.initialize, Initialize::Done(_)) {

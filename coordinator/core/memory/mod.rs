@@ -17,7 +17,7 @@ use dcs::{Epoch, Moment, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::observation::Outcome;
+use crate::observation::JobOutcome;
 use crate::reason::Reason;
 use crate::task::Task;
 pub use bootstrap::BootstrapMemory;
@@ -27,13 +27,13 @@ pub use lease::LeaseMemory;
 pub use replica::ReplicaMemory;
 pub use slots::SlotMemory;
 pub use store::{KnownStore, PossibleLeaders, StoreMemory};
-pub use sync::{ActiveNames, ClosedServer, Leaving, ReplacedSyncRecord, SyncMemory};
+pub use sync::{ActiveNames, ClosedServer, LeavingStandby, ReplacedSyncRecord, SyncMemory};
 
 /// The data that one decision leaves for the next.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Memory {
     /// Why this node stops Postgres, or has stopped it.
-    pub intent: Option<Intent>,
+    pub intent: Option<StopIntent>,
     /// The last failed task. Cleared when the same kind of task succeeds.
     pub failure: Option<Failure>,
     /// The creation of the cluster.
@@ -56,7 +56,7 @@ pub struct Memory {
 
 /// Why Postgres is stopped on purpose.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Intent {
+pub enum StopIntent {
     /// To hand over the leadership.
     HandOver {
         /// The revision of the `failover` key that asked for it; absent on shutdown.
@@ -117,7 +117,7 @@ impl Memory {
     /// Returns true if this daemon is creating the cluster in this directory now. After a failed
     /// bootstrap the directory is a leftover.
     #[must_use]
-    pub fn creates(&self, ended: Option<&Outcome>) -> bool {
+    pub fn creates(&self, ended: Option<&JobOutcome>) -> bool {
         let creation = |task: &Task| matches!(task, Task::Initdb | Task::FirstStart { .. });
         let failed = ended.is_some_and(|ended| ended.failure.is_some() && creation(&ended.task));
         self.bootstrap.running && !failed

@@ -19,7 +19,7 @@ pub struct SyncMemory {
     /// When a restart failed that would have let clients connect again.
     pub opening_failed_at: Option<Moment>,
     /// Set while this synchronous standby announces that its server will stop.
-    pub leaving: Option<Leaving>,
+    pub leaving: Option<LeavingStandby>,
     /// Walsenders whose client uses a member's name but is not that member, and since when.
     pub foreign_walsenders: BTreeMap<i32, Moment>,
 }
@@ -59,7 +59,7 @@ pub struct ClosedServer {
 
 /// A synchronous standby that is about to stop its server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leaving {
+pub struct LeavingStandby {
     /// Since when it has announced this.
     pub since: Moment,
     /// When the last decision wanted it to stop.

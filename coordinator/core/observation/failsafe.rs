@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct FailsafeState {
     /// Records that this leader tried to write, while the result of the write is unknown. It needs
     /// enough promises by each of them.
-    pub unconfirmed: Vec<Voters>,
+    pub unconfirmed: Vec<FailsafeVoters>,
     /// The answers of the members to this leader.
     pub leaves: BTreeMap<NodeName, FailsafeAnswer>,
     /// The votes of the members, and of this node, for this candidate.
@@ -30,14 +30,14 @@ pub struct FailsafeState {
 
 /// The members that decide if a leader continues without the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Voters {
+pub struct FailsafeVoters {
     /// Their names, with the leader.
     pub names: BTreeSet<NodeName>,
     /// True if a majority of them is enough. False if all must agree, because a member runs Patroni.
     pub majority: bool,
 }
 
-impl Voters {
+impl FailsafeVoters {
     /// Returns the members that the store names. `None` if the leader must stop without the store.
     #[must_use]
     pub fn of(view: &ClusterView) -> Option<Self> {

@@ -15,9 +15,9 @@ use config::{ClusterConfig, NodeName, Tags};
 use dcs::{ClusterView, Epoch, Lsn, Moment, Revision, Timeline};
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::{Data, Postgres, Process, Running, Standby};
-pub use crate::request::{Consent, Request, Wish};
-pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, MemberPromise, OwnPromise, Voters};
+use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};
+pub use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
+pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, MemberPromise, OwnPromise};
 pub use silence::LeaderSilence;
 
 /// All data that a decision can use, besides the [`Memory`](crate::Memory).
@@ -26,11 +26,11 @@ pub struct Observation {
     /// The moment of the snapshot.
     pub now: Moment,
     /// This node.
-    pub me: Myself,
+    pub me: ThisNode,
     /// The settings in force.
     pub settings: Arc<ClusterConfig>,
     /// The store.
-    pub store: Store,
+    pub store: StoreState,
     /// This node's own writes to the `sync` key.
     pub sync: SyncWrites,
     /// The state of failsafe mode: promises of other members and of this node.
@@ -40,28 +40,28 @@ pub struct Observation {
     /// The local Postgres.
     pub postgres: Postgres,
     /// The data directory.
-    pub data: Data,
+    pub data: DataDirState,
     /// The disk with the data directory.
-    pub disk: Disk,
+    pub disk: DiskState,
     /// Timeline histories.
     pub timelines: Timelines,
     /// Set if a person started the local server and no member of this cluster has led with it. It
     /// must not be stopped yet.
-    pub takeover: Option<Takeover>,
+    pub takeover: Option<TakeoverState>,
     /// Long work of this node.
-    pub jobs: Jobs,
+    pub jobs: JobsState,
     /// Answers of other members.
     pub peers: Arc<BTreeMap<NodeName, Peer>>,
     /// Set while the host of the leader does not answer to this standby.
     #[serde(default)]
     pub silence: Option<LeaderSilence>,
     /// Requests to this node.
-    pub requests: Requests,
+    pub requests: OpenRequests,
 }
 
 /// The disk with the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disk {
+pub struct DiskState {
     /// The part of the data directory that was deleted while the primary ran. Cleared when it is
     /// back or a new copy is made.
     pub deleted: Option<String>,
@@ -81,27 +81,27 @@ pub struct Timelines {
 
 /// Long work of this node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Jobs {
+pub struct JobsState {
     /// The job that runs now.
     pub running: Option<Job>,
     /// How the last job ended, until a decision has seen it.
-    pub ended: Option<Outcome>,
+    pub ended: Option<JobOutcome>,
 }
 
 /// Requests to this node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Requests {
+pub struct OpenRequests {
     /// Open requests of operators.
-    pub open: Vec<Request>,
+    pub open: Vec<OperatorRequest>,
     /// Set if the daemon was told to stop.
-    pub shutdown: Option<Wish>,
+    pub shutdown: Option<RequestedAction>,
     /// The last request of a new leader to stop replicating from the old leader.
     pub detach: Option<DetachRequest>,
 }
 
 /// The name, tags and permissions of this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Myself {
+pub struct ThisNode {
     /// Its name.
     pub name: NodeName,
     /// Its tags.
@@ -110,9 +110,9 @@ pub struct Myself {
     /// leader.
     pub withheld: Vec<String>,
     /// Whether and how it may create a cluster.
-    pub bootstrap: Bootstrap,
+    pub bootstrap: BootstrapPermission,
     /// Which repairs the configuration allows.
-    pub repair: Repair,
+    pub repair: AllowedRepairs,
     /// Whether a replica can be created without a leader (`no_leader` of a replica method).
     #[serde(default)]
     pub restores: bool,
@@ -120,7 +120,7 @@ pub struct Myself {
 
 /// Which repairs of a data directory the configuration allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Repair {
+pub struct AllowedRepairs {
     /// `use_pg_rewind`.
     pub rewind: bool,
     /// `remove_data_directory_on_rewind_failure`: the directory may be replaced by a new clone.
@@ -129,7 +129,7 @@ pub struct Repair {
     pub when_diverged: bool,
 }
 
-impl Myself {
+impl ThisNode {
     /// Whether this node may hold the leader lease.
     #[must_use]
     pub fn may_lead(&self) -> bool {
@@ -139,7 +139,7 @@ impl Myself {
 
 /// Whether a node may create a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Bootstrap {
+pub enum BootstrapPermission {
     /// It may create one, with initdb or the configured method.
     Initdb,
     /// The configuration has no `bootstrap` section.
@@ -148,7 +148,7 @@ pub enum Bootstrap {
 
 /// The state of the store, as this node sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Store {
+pub struct StoreState {
     /// The newest view of the store's data. It may be old.
     pub view: Option<Arc<ClusterView>>,
     /// Whether the store answers now.
@@ -166,7 +166,7 @@ pub struct Store {
     pub restored: Option<RestoredStore>,
 }
 
-impl Store {
+impl StoreState {
     /// Returns true if the store answers and the lease can be renewed.
     #[must_use]
     pub fn answers(&self) -> bool {
@@ -224,7 +224,7 @@ pub struct Job {
 
 /// The result of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct JobOutcome {
     /// What it did.
     pub task: crate::Task,
     /// When it ended.
@@ -257,13 +257,13 @@ pub struct Peer {
     /// When it was last asked.
     pub asked: Moment,
     /// The result.
-    pub answer: Asked,
+    pub answer: PeerReply,
 }
 
 /// The result of a status request to another member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "there is one for each member")]
-pub enum Asked {
+pub enum PeerReply {
     /// No answer yet.
     Waiting,
     /// No valid answer in time.
@@ -339,9 +339,9 @@ impl Observation {
     pub fn is_primary(&self) -> bool {
         match (&self.postgres.running, &self.data) {
             (Some(running), _) => running.standby.is_none(),
-            (None, Data::Present(control)) => {
+            (None, DataDirState::Present(control)) => {
                 let serves =
-                    self.postgres.process == Process::Postmaster && self.postgres.locked_out.is_some();
+                    self.postgres.process == ProcessState::Postmaster && self.postgres.locked_out.is_some();
                 serves && control.runs_as_primary()
             }
             _ => false,
@@ -353,7 +353,7 @@ impl Observation {
     pub fn timeline(&self) -> Timeline {
         match (&self.postgres.running, &self.data) {
             (Some(running), _) => running.timeline,
-            (None, Data::Present(control)) => control.reached(),
+            (None, DataDirState::Present(control)) => control.reached(),
             _ => Timeline::default(),
         }
     }
@@ -364,14 +364,14 @@ impl Observation {
     pub fn may_write(&self) -> bool {
         match (&self.postgres.running, self.postgres.process, &self.data) {
             (Some(running), ..) => running.standby.is_none(),
-            (None, Process::Postmaster, Data::Present(control)) => !control.standby_signal,
+            (None, ProcessState::Postmaster, DataDirState::Present(control)) => !control.standby_signal,
             _ => false,
         }
     }
 
     /// Returns the state of the local server if it is a standby.
     #[must_use]
-    pub fn standby(&self) -> Option<(&Running, &Standby)> {
+    pub fn standby(&self) -> Option<(&RunningPostgres, &Standby)> {
         let running = self.postgres.running.as_ref()?;
         running.standby.as_ref().map(|standby| (running, standby))
     }
@@ -385,7 +385,7 @@ impl Observation {
 
 /// The state of such a takeover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeover {
+pub struct TakeoverState {
     /// The problem that an operator must correct first. `None` if every login works.
     pub obstacle: Option<String>,
 }
@@ -438,7 +438,7 @@ impl DetachRequest {
     }
 
     /// Extends the request while the store is unreachable.
-    pub fn outlast(&mut self, known: Epoch, now: Moment, ttl: Duration) {
+    pub fn extend_during_outage(&mut self, known: Epoch, now: Moment, ttl: Duration) {
         if self.stands(known, now, ttl) {
             self.at = now;
         }

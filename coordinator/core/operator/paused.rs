@@ -4,14 +4,14 @@
 use crate::decision::Decision;
 use crate::election::checks;
 use crate::leader::{handover, promote, resume, stale_key, standby_cluster, switchover, upkeep};
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
 use crate::peers::{STALE, ask};
-use crate::postgres::{Data, Process};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::upstream;
 use crate::step::Step;
-use crate::sync::client_gate::Verdict;
+use crate::sync::client_gate::GateVerdict;
 use crate::sync::{candidate, client_gate, primary};
 use crate::task::Task;
 use crate::{election, failsafe, peers, replica, slots, step_down, timeline};
@@ -19,7 +19,7 @@ use crate::{election, failsafe, peers, replica, slots, step_down, timeline};
 /// Decides while the cluster is paused.
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let decision = judge(seen, memory);
-    let down = seen.postgres.process == Process::Gone && matches!(seen.data, Data::Present(_));
+    let down = seen.postgres.process == ProcessState::Gone && matches!(seen.data, DataDirState::Present(_));
     match decision.because {
         Reason::Paused if down => Decision { because: Reason::PausedDown, ..decision },
         _ => decision,
@@ -39,11 +39,11 @@ fn judge(seen: &Observation, memory: Memory) -> Decision {
 }
 
 fn leading(seen: &Observation, mut memory: Memory) -> Decision {
-    if let Some(Intent::HandOver { revision, candidate, since }) = memory.intent.clone() {
+    if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
         return handover::go_on(seen, memory, revision, candidate.as_deref(), since);
     }
-    if let Some(Intent::Resume(epoch)) = memory.intent
-        && seen.postgres.process == Process::Gone
+    if let Some(StopIntent::Resume(epoch)) = memory.intent
+        && seen.postgres.process == ProcessState::Gone
     {
         return resume::start(seen, memory, epoch);
     }
@@ -61,7 +61,7 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
         let failed = memory.failed(|task| matches!(task, Task::Promote { .. })).is_some();
         return match (epoch, seen.standby()) {
             (Some(epoch), Some(_)) if !failed && named == Some(seen.me.name.as_str()) => {
-                promote::entitled(seen, memory, epoch)
+                promote::promote_if_allowed(seen, memory, epoch)
             }
             _ => step_down::release(seen, memory, Reason::PausedReleaseLease, None),
         };
@@ -77,9 +77,9 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
     let because = match client_gate::judge(seen, &mut memory, &view, held.epoch, running) {
         // The server has rejected clients since a crash before the pause. Let them in as soon as
         // this is safe.
-        Some(Verdict::Admit) => return client_gate::open(seen, memory),
-        Some(Verdict::Hold(because)) => because,
-        None => switchover::readies(seen, &memory).unwrap_or(Reason::Paused),
+        Some(GateVerdict::Admit) => return client_gate::open(seen, memory),
+        Some(GateVerdict::Hold(because)) => because,
+        None => switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Paused),
     };
     let mut sync = primary::keep(seen, &mut memory, &view, held.epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
@@ -96,7 +96,7 @@ fn vacant(seen: &Observation, mut memory: Memory) -> Decision {
     let view = seen.view();
     let named = named_now(seen, &view);
     let on_disk = match &seen.data {
-        Data::Present(control) => Some(control.system_id),
+        DataDirState::Present(control) => Some(control.system_id),
         _ => None,
     };
     let system_id = seen.postgres.running.as_ref().map(|running| running.system_id).or(on_disk);
@@ -150,12 +150,12 @@ fn named_now<'a>(seen: &Observation, view: &'a dcs::ClusterView) -> Option<&'a s
 /// Keeps a running standby connected to the leader. A stopped server stays stopped, unless this
 /// node stopped it for a handover.
 fn following(seen: &Observation, mut memory: Memory, name: &config::NodeName) -> Decision {
-    let handed_over = matches!(memory.intent, Some(Intent::Demote | Intent::Reinitialize { .. }));
+    let handed_over = matches!(memory.intent, Some(StopIntent::Demote | StopIntent::Reinitialize { .. }));
     if handed_over && !seen.is_primary() {
         return replica::decide(seen, memory, name);
     }
     match (seen.postgres.process, seen.standby()) {
-        (Process::Postmaster, Some(_)) => {
+        (ProcessState::Postmaster, Some(_)) => {
             let wanted = upstream::upstream(seen, &seen.view(), name);
             if seen.postgres.upstream != wanted && wanted.is_some() {
                 return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);

@@ -7,14 +7,14 @@ use dcs::Moment;
 
 use crate::decision::Decision;
 use crate::leader::{handover, standby_cluster};
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
 use crate::operator::restart_in_pause;
-use crate::postgres::{Data, Process};
+use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::upstream;
-use crate::reply::Reply;
-use crate::request::{Consent, Request, Wish};
+use crate::reply::RequestReply;
+use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 use crate::step::Step;
 use crate::step_down;
 use crate::sync::{client_gate, leave};
@@ -23,7 +23,7 @@ use crate::task::{StopMode, Task};
 /// Handles the oldest request that can be decided now. Returns `None` if there is none.
 pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     match seen.requests.shutdown {
-        Some(Wish::LeaveRunning) => {
+        Some(RequestedAction::LeaveRunning) => {
             let steps = [Step::Exit { code: 0 }];
             return Some(Decision::act(seen, memory.clone(), Reason::LeaveRunning, steps));
         }
@@ -34,12 +34,16 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
 }
 
 /// Handles one request. Returns `None` if information is still missing.
-fn perform(seen: &Observation, memory: &Memory, request: &Request) -> Option<Decision> {
+fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Option<Decision> {
     match &request.wish {
         // Wait until the data directory was read: it shows if the server was stopped during a
         // pause.
-        Wish::Restart { .. } if seen.data == Data::Unseen && seen.postgres.process == Process::Gone => None,
-        Wish::Restart { timeout, .. } => {
+        RequestedAction::Restart { .. }
+            if seen.data == DataDirState::Unseen && seen.postgres.process == ProcessState::Gone =>
+        {
+            None
+        }
+        RequestedAction::Restart { timeout, .. } => {
             if filters_fit(seen, &request.wish)
                 && let Some(decision) = restart_in_pause::decide(seen, memory, request.id, *timeout)
             {
@@ -54,22 +58,22 @@ fn perform(seen: &Observation, memory: &Memory, request: &Request) -> Option<Dec
             let waits = leave::before_stopping(seen, memory);
             Some(waits.unwrap_or_else(|| restart(seen, memory.clone(), request.id, *timeout)))
         }
-        Wish::Reinitialize { entry: Some(_), .. } if seen.data == Data::Empty => {
+        RequestedAction::Reinitialize { entry: Some(_), .. } if seen.data == DataDirState::Empty => {
             let why = "its data directory is missing, and a new copy is made: ask again when it streams";
-            let step = Step::Answer(request.id, Reply::Refused(why.into()));
+            let step = Step::Answer(request.id, RequestReply::Refused(why.into()));
             Some(Decision::act(seen, memory.clone(), Reason::Reinitialize, [step]))
         }
-        Wish::Reinitialize { from_leader, entry, consent, .. } => {
+        RequestedAction::Reinitialize { from_leader, entry, consent, .. } => {
             let step = match may_reinitialize(seen, request.id, consent) {
-                Verdict::Waits => return None,
-                Verdict::Say(step) => step,
-                Verdict::Goes => {
+                ReinitVerdict::Waits => return None,
+                ReinitVerdict::Say(step) => step,
+                ReinitVerdict::Goes => {
                     let (from_leader, entry) = (*from_leader, entry.clone());
-                    let intent = Intent::Reinitialize { request: request.id, from_leader, entry };
+                    let intent = StopIntent::Reinitialize { request: request.id, from_leader, entry };
                     let mut memory = memory.clone();
                     memory.intent = Some(intent);
                     memory.failure = None;
-                    let steps = [Step::Answer(request.id, Reply::Started)];
+                    let steps = [Step::Answer(request.id, RequestReply::Started)];
                     return Some(Decision::act(seen, memory, Reason::Reinitialize, steps));
                 }
             };
@@ -79,7 +83,7 @@ fn perform(seen: &Observation, memory: &Memory, request: &Request) -> Option<Dec
             };
             Some(Decision::act(seen, memory.clone(), because, [step]))
         }
-        Wish::Stop | Wish::LeaveRunning => None,
+        RequestedAction::Stop | RequestedAction::LeaveRunning => None,
     }
 }
 
@@ -87,20 +91,23 @@ fn perform(seen: &Observation, memory: &Memory, request: &Request) -> Option<Dec
 /// under load its role is unknown for a moment, and that is no reason to refuse.
 const UNKNOWN: Duration = Duration::from_secs(5);
 
-fn unknown_until(seen: &Observation, request: &Request) -> Moment {
-    let silent = seen.postgres.process == Process::Postmaster && seen.postgres.running.is_none();
+fn unknown_until(seen: &Observation, request: &OperatorRequest) -> Moment {
+    let silent = seen.postgres.process == ProcessState::Postmaster && seen.postgres.running.is_none();
     if silent { request.asked + UNKNOWN } else { seen.now }
 }
 
 /// Returns when the next waiting request must be decided.
 pub fn due(seen: &Observation) -> Option<Moment> {
-    let restarts = seen.requests.open.iter().filter(|request| matches!(request.wish, Wish::Restart { .. }));
+    let restarts =
+        seen.requests.open.iter().filter(|request| matches!(request.wish, RequestedAction::Restart { .. }));
     restarts.map(|request| unknown_until(seen, request)).filter(|until| *until > seen.now).min()
 }
 
 /// Returns true if the filters of the restart request match, as far as known.
-fn filters_fit(seen: &Observation, wish: &Wish) -> bool {
-    let Wish::Restart { role, below_version, if_pending, pending, .. } = wish else { return false };
+fn filters_fit(seen: &Observation, wish: &RequestedAction) -> bool {
+    let RequestedAction::Restart { role, below_version, if_pending, pending, .. } = wish else {
+        return false;
+    };
     let version = seen.postgres.running.as_ref().map_or(0, |running| running.version);
     role.as_deref().is_none_or(|role| has_role(seen, role))
         && below_version.is_none_or(|limit| version < limit)
@@ -109,12 +116,13 @@ fn filters_fit(seen: &Observation, wish: &Wish) -> bool {
 
 /// Returns true if the local server should be restarted. A stopped server is started by its role in
 /// the cluster instead. If a server does not answer, its role and version cannot match a filter.
-fn restart_fits(seen: &Observation, wish: &Wish) -> bool {
-    let Wish::Restart { role, below_version, .. } = wish else { return false };
-    let silent = seen.postgres.process == Process::Postmaster && role.is_none() && below_version.is_none();
+fn restart_fits(seen: &Observation, wish: &RequestedAction) -> bool {
+    let RequestedAction::Restart { role, below_version, .. } = wish else { return false };
+    let silent =
+        seen.postgres.process == ProcessState::Postmaster && role.is_none() && below_version.is_none();
     filters_fit(seen, wish)
         && (seen.postgres.running.is_some() || silent)
-        && matches!(seen.data, Data::Present(_))
+        && matches!(seen.data, DataDirState::Present(_))
 }
 
 fn has_role(seen: &Observation, role: &str) -> bool {
@@ -127,7 +135,7 @@ fn has_role(seen: &Observation, role: &str) -> bool {
 }
 
 fn refuse(seen: &Observation, memory: &Memory, id: u64) -> Decision {
-    let reply = Reply::ConditionsNotMet;
+    let reply = RequestReply::ConditionsNotMet;
     let because = Reason::Declined(reply.to_string());
     Decision::act(seen, memory.clone(), because, [Step::Answer(id, reply)])
 }
@@ -145,7 +153,7 @@ fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration
 }
 
 /// The result of the check before a reinitialization.
-pub enum Verdict {
+pub enum ReinitVerdict {
     /// It may begin.
     Goes,
     /// The check is not finished.
@@ -155,19 +163,19 @@ pub enum Verdict {
 }
 
 /// Checks a reinitialize request before it is accepted. An empty data directory needs no check.
-pub fn may_reinitialize(seen: &Observation, id: u64, consent: &Consent) -> Verdict {
+pub fn may_reinitialize(seen: &Observation, id: u64, consent: &ReinitCheck) -> ReinitVerdict {
     if seen.holds_lease() {
-        return Verdict::Say(Step::Answer(id, Reply::IamLeader));
+        return ReinitVerdict::Say(Step::Answer(id, RequestReply::IamLeader));
     }
     if !matches!(seen.standing_of_key(), LeaderKeyState::HeldBy(_)) {
-        return Verdict::Say(Step::Answer(id, Reply::NoLeader));
+        return ReinitVerdict::Say(Step::Answer(id, RequestReply::NoLeader));
     }
     match consent {
-        _ if seen.data == Data::Empty => Verdict::Goes,
-        Consent::Given => Verdict::Goes,
-        Consent::Asked => Verdict::Waits,
-        Consent::Unasked => Verdict::Say(Step::SeekConsent(id)),
-        Consent::Refused(why) => Verdict::Say(Step::Answer(id, Reply::Refused(why.clone()))),
+        _ if seen.data == DataDirState::Empty => ReinitVerdict::Goes,
+        ReinitCheck::Given => ReinitVerdict::Goes,
+        ReinitCheck::Asked => ReinitVerdict::Waits,
+        ReinitCheck::Unasked => ReinitVerdict::Say(Step::SeekConsent(id)),
+        ReinitCheck::Refused(why) => ReinitVerdict::Say(Step::Answer(id, RequestReply::Refused(why.clone()))),
     }
 }
 
@@ -179,15 +187,15 @@ fn stop(seen: &Observation, mut memory: Memory) -> Decision {
     }
     if seen.holds_lease() && seen.store.reachable {
         let (revision, candidate, since) = match &memory.intent {
-            Some(Intent::HandOver { since, .. }) => (None, None, *since),
+            Some(StopIntent::HandOver { since, .. }) => (None, None, *since),
             _ => (None, None, seen.now),
         };
-        let intent = Intent::HandOver { revision, candidate, since };
+        let intent = StopIntent::HandOver { revision, candidate, since };
         memory.intent = Some(intent);
         return handover::go_on(seen, memory, None, None, since);
     }
     match seen.postgres.process {
-        Process::Gone => Decision::act(seen, memory, Reason::Stopping, [Step::Exit { code: 0 }]),
+        ProcessState::Gone => Decision::act(seen, memory, Reason::Stopping, [Step::Exit { code: 0 }]),
         _ => {
             if let Some(decision) = leave::before_stopping(seen, &memory) {
                 return decision;

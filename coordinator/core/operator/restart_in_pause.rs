@@ -8,12 +8,12 @@ use core::time::Duration;
 use crate::decision::Decision;
 use crate::election::checks;
 use crate::leader::stale_key;
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
-use crate::postgres::{Control, Data, Process};
+use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::rejoin::ran_as_standby;
-use crate::reply::Reply;
+use crate::reply::RequestReply;
 use crate::step::Step;
 use crate::sync::{candidate, client_gate};
 use crate::task::Task;
@@ -28,22 +28,22 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// cases.
 pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Duration>) -> Option<Decision> {
     let begun = match memory.intent {
-        Some(Intent::RestartInPause { request, since }) if request == id => Some(since),
+        Some(StopIntent::RestartInPause { request, since }) if request == id => Some(since),
         _ => None,
     };
-    let answer = |reply: Reply| {
+    let answer = |reply: RequestReply| {
         let mut memory = memory.clone();
         memory.intent = None;
         let because = match reply {
-            Reply::Restarted => Reason::Restart,
+            RequestReply::Restarted => Reason::Restart,
             _ => Reason::Declined(reply.to_string()),
         };
         Some(Decision::act(seen, memory, because, [Step::Answer(id, reply)]))
     };
     if begun.is_some() && seen.postgres.running.is_some() {
-        return answer(Reply::Restarted);
+        return answer(RequestReply::Restarted);
     }
-    let Data::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.data else { return None };
     if !seen.settings.pause || seen.postgres.running.is_some() {
         return None;
     }
@@ -52,37 +52,37 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
         matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. } | Task::KillRemnants)
     };
     let (since, failure) = match begun {
-        Some(_) if memory.failed(starts).is_some() => return answer(Reply::RestartFailed),
-        Some(since) if seen.now.since(since) >= patience => return answer(Reply::StillStarting),
+        Some(_) if memory.failed(starts).is_some() => return answer(RequestReply::RestartFailed),
+        Some(since) if seen.now.since(since) >= patience => return answer(RequestReply::StillStarting),
         Some(since) => (since, memory.failure.clone()),
-        None if seen.postgres.process == Process::Postmaster => return None,
+        None if seen.postgres.process == ProcessState::Postmaster => return None,
         None => (seen.now, None),
     };
     let mut memory = memory.clone();
     memory.failure = failure;
     let mut decision = match seen.standing_of_key() {
-        _ if seen.postgres.process == Process::Remnants => {
+        _ if seen.postgres.process == ProcessState::Remnants => {
             Decision::act(seen, memory, Reason::Remnants, [Step::Begin(Task::KillRemnants)])
         }
         _ if seen.holds_lease() => under_lease(seen, memory, control),
         LeaderKeyState::HeldBy(leader) => replica::decide(seen, memory, &leader),
-        _ if seen.postgres.process == Process::Postmaster => {
+        _ if seen.postgres.process == ProcessState::Postmaster => {
             Decision::wait(seen, memory, Reason::StartingHere)
         }
         LeaderKeyState::StaleOwnKey => stale_key::adopt(seen, memory),
         LeaderKeyState::Free => alone(seen, memory, control),
         _ => return None,
     };
-    decision.memory.intent = Some(Intent::RestartInPause { request: id, since });
+    decision.memory.intent = Some(StopIntent::RestartInPause { request: id, since });
     Some(decision.wake_by(since + patience))
 }
 
 /// This node holds the lease: a former primary starts as primary again.
-fn under_lease(seen: &Observation, memory: Memory, control: &Control) -> Decision {
+fn under_lease(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
     let Some(held) = seen.lease.filter(|_| seen.store.reachable) else {
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     };
-    if seen.postgres.process == Process::Postmaster {
+    if seen.postgres.process == ProcessState::Postmaster {
         return Decision::wait(seen, memory, Reason::StartingHere);
     }
     if !was_primary(control) || stale_key::overtaken(seen, &seen.view(), control).is_some() {
@@ -94,7 +94,7 @@ fn under_lease(seen: &Observation, memory: Memory, control: &Control) -> Decisio
 
 /// There is no leader. A former primary takes the lease, unless the cluster continued without it or
 /// another member may still take writes.
-fn alone(seen: &Observation, memory: Memory, control: &Control) -> Decision {
+fn alone(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
     let view = seen.view();
     let ours = system_id::mismatch(&view, control).is_none() && seen.me.may_lead();
     if !ours || !was_primary(control) || stale_key::overtaken(seen, &view, control).is_some() {
@@ -120,6 +120,6 @@ fn as_standby(seen: &Observation, memory: Memory) -> Decision {
 }
 
 /// Returns true if the last server in this data directory was a primary.
-fn was_primary(control: &Control) -> bool {
+fn was_primary(control: &ControlData) -> bool {
     !ran_as_standby(control) && !control.backup_label
 }

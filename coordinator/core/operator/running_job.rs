@@ -11,14 +11,14 @@ use crate::decision::Decision;
 use crate::election::candidates;
 use crate::failure::joins;
 use crate::leader::{crash, handover};
-use crate::memory::{Intent, Memory};
+use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
-use crate::operator::requests::{Verdict, may_reinitialize};
+use crate::operator::requests::{ReinitVerdict, may_reinitialize};
 use crate::peers;
-use crate::postgres::{Data, Process, Unfinished};
+use crate::postgres::{DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
-use crate::reply::Reply;
-use crate::request::{Consent, Wish};
+use crate::reply::RequestReply;
+use crate::request::{ReinitCheck, RequestedAction};
 use crate::step::Step;
 use crate::task::{StopMode, Task};
 
@@ -31,7 +31,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     }
     if needs_lease(&job.task) && !seen.settings.pause && !seen.holds_lease() {
         let mut steps = alloc::vec![Step::Cancel];
-        if matches!(job.task, Task::Promote { .. }) && seen.postgres.process != Process::Gone {
+        if matches!(job.task, Task::Promote { .. }) && seen.postgres.process != ProcessState::Gone {
             // The server may still complete the promotion after another member has become leader.
             // Stop it.
             steps.push(Step::Begin(Task::Stop(StopMode::Immediate)));
@@ -41,8 +41,8 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if let Some(because) = start_given_up(seen, job) {
         // The server may continue to start without the job. Stop it before the lease is released.
         let mut memory = memory.clone();
-        memory.intent = Some(Intent::GiveUp(because.clone()));
-        let told = requester(&job.task).map(|id| Step::Answer(id, Reply::RestartFailed));
+        memory.intent = Some(StopIntent::GiveUp(because.clone()));
+        let told = requester(&job.task).map(|id| Step::Answer(id, RequestReply::RestartFailed));
         return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(told)));
     }
     let mut steps = Vec::new();
@@ -57,20 +57,22 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     for request in seen.requests.open.iter().filter(|request| !performs(&job.task, memory, request.id)) {
         match &request.wish {
             // Cancel the running job only if the new copy is allowed.
-            Wish::Reinitialize { force, consent, .. } if *force || gives_way(seen, memory, job, consent) => {
+            RequestedAction::Reinitialize { force, consent, .. }
+                if *force || gives_way(seen, memory, job, consent) =>
+            {
                 match may_reinitialize(seen, request.id, consent) {
-                    Verdict::Goes => steps.push(Step::Cancel),
-                    Verdict::Say(step) => steps.push(step),
-                    Verdict::Waits => {}
+                    ReinitVerdict::Goes => steps.push(Step::Cancel),
+                    ReinitVerdict::Say(step) => steps.push(step),
+                    ReinitVerdict::Waits => {}
                 }
             }
             // This restart was automatic and may have begun before the change that the operator
             // wants to apply. The requested restart runs next.
-            Wish::Restart { .. } if matches!(job.task, Task::Restart { request: None, .. }) => {}
-            Wish::Reinitialize { .. } | Wish::Restart { .. } => {
-                steps.push(Step::Answer(request.id, Reply::Busy));
+            RequestedAction::Restart { .. } if matches!(job.task, Task::Restart { request: None, .. }) => {}
+            RequestedAction::Reinitialize { .. } | RequestedAction::Restart { .. } => {
+                steps.push(Step::Answer(request.id, RequestReply::Busy));
             }
-            Wish::Stop | Wish::LeaveRunning => {}
+            RequestedAction::Stop | RequestedAction::LeaveRunning => {}
         }
     }
     if interrupted_by_ending(seen, job) {
@@ -107,15 +109,15 @@ const YOUNG: Duration = Duration::from_secs(10);
 
 /// Returns true if the job repeats a failed repair and has just begun. Then an operator's request
 /// goes first.
-fn gives_way(seen: &Observation, memory: &Memory, job: &Job, consent: &Consent) -> bool {
-    let begun = *consent != Consent::Unasked || seen.now.since(job.since) < YOUNG;
+fn gives_way(seen: &Observation, memory: &Memory, job: &Job, consent: &ReinitCheck) -> bool {
+    let begun = *consent != ReinitCheck::Unasked || seen.now.since(job.since) < YOUNG;
     joins(&job.task) && memory.failed(joins).is_some() && begun
 }
 
 /// Returns true if the task runs for this request. Its result answers the request.
 fn performs(task: &Task, memory: &Memory, id: u64) -> bool {
     requester(task) == Some(id)
-        || matches!(memory.intent, Some(Intent::RestartInPause { request, .. }) if request == id)
+        || matches!(memory.intent, Some(StopIntent::RestartInPause { request, .. }) if request == id)
 }
 
 fn requester(task: &Task) -> Option<u64> {
@@ -137,14 +139,15 @@ fn interrupted_by_ending(seen: &Observation, job: &Job) -> bool {
     match job.task {
         // Cancel a rewind only before it has changed the data directory.
         Task::Rewind { .. } => {
-            seen.requests.shutdown.is_some() && !matches!(seen.data, Data::Unfinished(Unfinished::Rewind))
+            seen.requests.shutdown.is_some()
+                && !matches!(seen.data, DataDirState::Unfinished(Unfinished::Rewind))
         }
-        Task::Promote { .. } => seen.requests.shutdown == Some(Wish::Stop),
+        Task::Promote { .. } => seen.requests.shutdown == Some(RequestedAction::Stop),
         // A restored backup may recover for hours, or pause until an operator has checked it. It
         // continues at the next start.
         Task::RestartInPlace { .. } | Task::FirstStart { .. } => {
             seen.requests.shutdown.is_some()
-                && matches!(&seen.data, Data::Present(control) if control.recovery_signal)
+                && matches!(&seen.data, DataDirState::Present(control) if control.recovery_signal)
         }
         Task::Initdb
         | Task::CloneRemote
@@ -190,7 +193,7 @@ fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
     // node.
     let crashed = !matches!(job.task, Task::Restart { .. } | Task::Promote { .. });
     if crashed
-        && let Data::Present(control) = &seen.data
+        && let DataDirState::Present(control) = &seen.data
         && spent.max(crash::recovery(control)) > crash::TAKEOVER
         && let Some(name) = candidates::complete_candidate(seen)
     {

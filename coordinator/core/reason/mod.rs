@@ -332,7 +332,7 @@ pub enum Reason {
 
 /// Whether a member already does its normal work: lead or follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum MemberProgress {
     /// It leads or follows, or an operator wants another state.
     Done,
     /// It works on it, or the store is unavailable, which is reported separately.
@@ -345,7 +345,7 @@ impl Reason {
     /// Returns the progress of a member that decides for this reason. If it waits for long, a
     /// warning is reported.
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> MemberProgress {
         match self {
             Self::Leading
             | Self::StandbyLeading
@@ -360,7 +360,7 @@ impl Reason {
             | Self::PausedTakeLease
             | Self::PausedReleaseLease
             | Self::Stopping
-            | Self::LeaveRunning => Progress::Done,
+            | Self::LeaveRunning => MemberProgress::Done,
             Self::Busy(_)
             | Self::CancelJob
             | Self::Restart
@@ -373,8 +373,8 @@ impl Reason {
             | Self::StoreAwayReplica
             | Self::FailsafeAsks { .. }
             | Self::FailsafeForgotten(_)
-            | Self::Promised(_) => Progress::Working,
-            _ => Progress::Waiting,
+            | Self::Promised(_) => MemberProgress::Working,
+            _ => MemberProgress::Waiting,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::observation::{LeaderHistory, Observation};
 
 /// Result of comparing the local history with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lineage {
+pub enum HistoryComparison {
     /// The leader's history contains all local WAL.
     Agrees,
     /// The local WAL left the leader's history at this position.
@@ -27,21 +27,21 @@ pub fn lineage(
     was_primary: bool,
     own: &[(Timeline, Lsn)],
     leader: &LeaderHistory,
-) -> Lineage {
+) -> HistoryComparison {
     if let Some(fork) = parted(timeline, own, leader) {
-        return Lineage::Diverged { fork };
+        return HistoryComparison::Diverged { fork };
     }
     if timeline == leader.timeline && !was_primary {
-        return Lineage::Agrees;
+        return HistoryComparison::Agrees;
     }
     let left = leader.switches.iter().find(|(passed, _)| *passed == timeline).map(|(_, at)| *at);
     match left {
-        Some(at) if was_primary && end == at => Lineage::Agrees,
-        Some(at) if !was_primary && end <= at => Lineage::Agrees,
-        Some(at) => Lineage::Diverged { fork: at.min(end) },
+        Some(at) if was_primary && end == at => HistoryComparison::Agrees,
+        Some(at) if !was_primary && end <= at => HistoryComparison::Agrees,
+        Some(at) => HistoryComparison::Diverged { fork: at.min(end) },
         None => {
             let fork = leader.switches.iter().take_while(|(passed, _)| *passed < timeline).last();
-            Lineage::Diverged { fork: fork.map(|(_, at)| *at).unwrap_or_default() }
+            HistoryComparison::Diverged { fork: fork.map(|(_, at)| *at).unwrap_or_default() }
         }
     }
 }
@@ -121,15 +121,18 @@ mod tests {
     #[test]
     fn a_standby_within_the_leaders_history_agrees() {
         let leader = leader(2, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(1), Lsn(500), false, &[], &leader), Lineage::Agrees);
-        assert_eq!(lineage(Timeline(1), Lsn(400), false, &[], &leader), Lineage::Agrees);
-        assert_eq!(lineage(Timeline(2), Lsn(900), false, &[], &leader), Lineage::Agrees);
+        assert_eq!(lineage(Timeline(1), Lsn(500), false, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(lineage(Timeline(1), Lsn(400), false, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(lineage(Timeline(2), Lsn(900), false, &[], &leader), HistoryComparison::Agrees);
     }
 
     #[test]
     fn a_standby_past_the_switch_diverged() {
         let leader = leader(2, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(1), Lsn(501), false, &[], &leader), Lineage::Diverged { fork: Lsn(500) });
+        assert_eq!(
+            lineage(Timeline(1), Lsn(501), false, &[], &leader),
+            HistoryComparison::Diverged { fork: Lsn(500) }
+        );
     }
 
     // The shutdown checkpoint of a former primary must be exactly where the leader left the
@@ -137,9 +140,15 @@ mod tests {
     #[test]
     fn a_former_primary_agrees_only_at_the_switch_itself() {
         let leader = leader(2, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(1), Lsn(500), true, &[], &leader), Lineage::Agrees);
-        assert_eq!(lineage(Timeline(1), Lsn(499), true, &[], &leader), Lineage::Diverged { fork: Lsn(499) });
-        assert_eq!(lineage(Timeline(1), Lsn(600), true, &[], &leader), Lineage::Diverged { fork: Lsn(500) });
+        assert_eq!(lineage(Timeline(1), Lsn(500), true, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(
+            lineage(Timeline(1), Lsn(499), true, &[], &leader),
+            HistoryComparison::Diverged { fork: Lsn(499) }
+        );
+        assert_eq!(
+            lineage(Timeline(1), Lsn(600), true, &[], &leader),
+            HistoryComparison::Diverged { fork: Lsn(500) }
+        );
     }
 
     // F103: both servers created timeline 2, at different positions.
@@ -149,17 +158,23 @@ mod tests {
         let own = [(Timeline(1), Lsn(480))];
         assert_eq!(
             lineage(Timeline(2), Lsn(600), false, &own, &leader),
-            Lineage::Diverged { fork: Lsn(480) }
+            HistoryComparison::Diverged { fork: Lsn(480) }
         );
         let same = [(Timeline(1), Lsn(500))];
-        assert_eq!(lineage(Timeline(2), Lsn(600), false, &same, &leader), Lineage::Agrees);
+        assert_eq!(lineage(Timeline(2), Lsn(600), false, &same, &leader), HistoryComparison::Agrees);
     }
 
     // F103: both servers created timeline 2; only the switch positions differ.
     #[test]
     fn a_timeline_the_leader_never_had_diverged() {
         let leader = leader(3, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(2), Lsn(700), false, &[], &leader), Lineage::Diverged { fork: Lsn(500) });
-        assert_eq!(lineage(Timeline(4), Lsn(700), false, &[], &leader), Lineage::Diverged { fork: Lsn(500) });
+        assert_eq!(
+            lineage(Timeline(2), Lsn(700), false, &[], &leader),
+            HistoryComparison::Diverged { fork: Lsn(500) }
+        );
+        assert_eq!(
+            lineage(Timeline(4), Lsn(700), false, &[], &leader),
+            HistoryComparison::Diverged { fork: Lsn(500) }
+        );
     }
 }

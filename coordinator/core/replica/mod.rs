@@ -11,11 +11,11 @@ use config::NodeName;
 use dcs::{ClusterView, Moment, Timeline};
 
 use crate::decision::Decision;
-use crate::memory::{Intent, Memory};
-use crate::observation::{Asked, Observation};
-use crate::postgres::{Data, Process, Running, Standby, Unfinished};
+use crate::memory::{Memory, StopIntent};
+use crate::observation::{Observation, PeerReply};
+use crate::postgres::{DataDirState, ProcessState, RunningPostgres, Standby, Unfinished};
 use crate::reason::Reason;
-use crate::replica::history::Lineage;
+use crate::replica::history::HistoryComparison;
 use crate::replica::upstream::{address_of, source};
 use crate::step::Step;
 use crate::step_down::{step_down, stop};
@@ -26,10 +26,10 @@ use crate::{bootstrap, slots, store_rollback, system_id};
 /// Entry point while `name` holds the leader lease.
 pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     let view = seen.view();
-    if let Some(Intent::Reinitialize { .. }) = memory.intent {
+    if let Some(StopIntent::Reinitialize { .. }) = memory.intent {
         return reinitialize(seen, memory, name);
     }
-    if let Data::Present(control) = &seen.data
+    if let DataDirState::Present(control) = &seen.data
         && let Some(because) = system_id::mismatch(&view, control)
     {
         return Decision::act(seen, memory, because, [Step::Exit { code: 1 }]);
@@ -39,15 +39,15 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
         return step_down(seen, memory, Reason::StepDown(name.clone()));
     }
     match &seen.data {
-        Data::Empty => return bootstrap::clone(seen, memory, name),
-        Data::Unreadable(why) | Data::Damaged(why) => {
+        DataDirState::Empty => return bootstrap::clone(seen, memory, name),
+        DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
         }
-        Data::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
-        Data::Unfinished(Unfinished::Rewind) => return rejoin::again(seen, memory, name),
-        Data::Unseen | Data::Present(_) => {}
+        DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
+        DataDirState::Unfinished(Unfinished::Rewind) => return rejoin::again(seen, memory, name),
+        DataDirState::Unseen | DataDirState::Present(_) => {}
     }
-    if seen.postgres.process == Process::Gone {
+    if seen.postgres.process == ProcessState::Gone {
         return rejoin::start(seen, memory, name);
     }
     match seen.standby() {
@@ -67,9 +67,10 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
     let since = memory.store.possible_leaders.restore_seen_at.unwrap_or_default();
     let peer = seen.peers.get(&name);
     let leads = peer.is_some_and(
-        |peer| matches!(&peer.answer, Asked::Answered(at, answer) if answer.primary && *at >= since),
+        |peer| matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= since),
     );
-    let wished = matches!(memory.intent, Some(Intent::Reinitialize { .. })) || seen.data == Data::Empty;
+    let wished =
+        matches!(memory.intent, Some(StopIntent::Reinitialize { .. })) || seen.data == DataDirState::Empty;
     if wished || (leads && !store_rollback::guarded(seen)) {
         return decide(seen, memory, &name);
     }
@@ -79,8 +80,12 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
         return Decision::act(seen, memory, Reason::OldKey(name), [asked]);
     }
     let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. })).is_some();
-    let answers = peer.is_none_or(|peer| peer.answer != Asked::Waiting);
-    if seen.postgres.process == Process::Gone && matches!(seen.data, Data::Present(_)) && !waits && answers {
+    let answers = peer.is_none_or(|peer| peer.answer != PeerReply::Waiting);
+    if seen.postgres.process == ProcessState::Gone
+        && matches!(seen.data, DataDirState::Present(_))
+        && !waits
+        && answers
+    {
         let start = Step::Begin(Task::StartStandby { upstream: None });
         return Decision::act(seen, memory, Reason::OldKey(name), [start]);
     }
@@ -92,7 +97,7 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
 fn starting(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
     let view = seen.view();
     let wanted = upstream::upstream(seen, &view, name);
-    let standby = matches!(&seen.data, Data::Present(control) if control.standby_signal);
+    let standby = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal);
     if standby && wanted.is_some() && seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);
     }
@@ -123,7 +128,7 @@ fn follow(
     seen: &Observation,
     mut memory: Memory,
     name: &NodeName,
-    running: &Running,
+    running: &RunningPostgres,
     standby: &Standby,
 ) -> Decision {
     let view = seen.view();
@@ -152,12 +157,12 @@ fn enlarge(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if memory.waits(seen.now, |task| matches!(task, Task::Restart { .. })).is_some() {
         return None;
     }
-    leave::before_stopping(seen, memory).or_else(|| Some(restart_enlarged(seen, memory)))
+    leave::before_stopping(seen, memory).or_else(|| Some(restart_with_larger_limits(seen, memory)))
 }
 
 /// Restarts a standby with settings as large as the primary's. With lower ones it cannot be
 /// promoted.
-pub fn restart_enlarged(seen: &Observation, memory: &Memory) -> Decision {
+pub fn restart_with_larger_limits(seen: &Observation, memory: &Memory) -> Decision {
     let standby = Some(seen.postgres.upstream.clone());
     let task = Task::Restart { request: None, standby, timeout: None, closed: false };
     Decision::act(seen, memory.clone(), Reason::Insufficient, [Step::Begin(task)])
@@ -196,7 +201,7 @@ fn turn_to(
     memory: &Memory,
     name: &NodeName,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
 ) -> Option<Decision> {
     let wanted = source(seen, memory, view, name, running.timeline);
     let is_unknown = wanted.is_none() && !seen.me.tags.nostream && address_of(view, name).is_none();
@@ -238,7 +243,7 @@ fn compare(
     memory: &mut Memory,
     name: &NodeName,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
 ) -> Option<Decision> {
     let epoch = view.leader.as_ref()?.epoch;
     let key = Some((name.clone(), epoch));
@@ -255,14 +260,14 @@ fn compare(
     };
     let replayed = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
     match history::lineage(running.timeline, replayed, false, &seen.timelines.own, history) {
-        Lineage::Agrees => {
+        HistoryComparison::Agrees => {
             memory.replica.same_history = key;
             None
         }
-        Lineage::Diverged { .. } if unsure(seen, memory, running, history.timeline) => Some(
+        HistoryComparison::Diverged { .. } if unsure(seen, memory, running, history.timeline) => Some(
             Decision::wait(seen, memory.clone(), Reason::Following(name.clone())).wake_by(seen.now + IDLE),
         ),
-        Lineage::Diverged { fork } => {
+        HistoryComparison::Diverged { fork } => {
             // Remember the result, because the files of a stopped standby show less than a running
             // server.
             memory.replica.diverged = Some((name.clone(), epoch, fork));
@@ -274,7 +279,7 @@ fn compare(
 
 /// True while a standby that does not stream yet may report an old timeline: that of its last
 /// restart point. Wait until it had time to stream before its history is judged.
-fn unsure(seen: &Observation, memory: &mut Memory, running: &Running, leaders: Timeline) -> bool {
+fn unsure(seen: &Observation, memory: &mut Memory, running: &RunningPostgres, leaders: Timeline) -> bool {
     let streaming = running.standby.as_ref().is_some_and(|standby| standby.streaming);
     if streaming || running.timeline >= leaders {
         return false;
@@ -290,19 +295,21 @@ fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Deci
     match (&seen.data, seen.postgres.process) {
         // Once a clone has begun, drop the request for the leader as source. `Demote` lets the copy
         // start afterwards, also in pause.
-        (Data::Empty, Process::Gone) => {
+        (DataDirState::Empty, ProcessState::Gone) => {
             let mut decision = bootstrap::clone(seen, memory, name);
             if decision.steps.iter().any(|step| matches!(step, Step::Begin(_))) {
-                decision.memory.intent = Some(Intent::Demote);
+                decision.memory.intent = Some(StopIntent::Demote);
             }
             decision
         }
-        (_, Process::Postmaster | Process::Remnants) => stop(seen, memory, because, StopMode::Immediate),
-        (_, Process::Gone) => {
+        (_, ProcessState::Postmaster | ProcessState::Remnants) => {
+            stop(seen, memory, because, StopMode::Immediate)
+        }
+        (_, ProcessState::Gone) => {
             if let Some(failure) = memory.failed(|task| matches!(task, Task::Reclone { .. })) {
                 let because = Reason::CannotRejoin(failure.what.clone());
                 // The old data directory is still complete, so start it again, also in pause.
-                (memory.intent, memory.failure) = (Some(Intent::Demote), None);
+                (memory.intent, memory.failure) = (Some(StopIntent::Demote), None);
                 return Decision::wait(seen, memory, because);
             }
             bootstrap::reclone(seen, memory, name, RemovalReason::Reinitialize, because)

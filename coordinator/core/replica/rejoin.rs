@@ -11,9 +11,9 @@ use crate::decision::Decision;
 use crate::failure::{Failure, joins};
 use crate::memory::Memory;
 use crate::observation::{LeaderHistory, Observation};
-use crate::postgres::{Control, ControlState, Data, Process, Unfinished};
+use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
-use crate::replica::history::{Lineage, history_of, leader_serves, leader_takes_writes, lineage};
+use crate::replica::history::{HistoryComparison, history_of, leader_serves, leader_takes_writes, lineage};
 use crate::replica::upstream;
 use crate::step::Step;
 use crate::task::{RemovalReason, Task};
@@ -42,7 +42,7 @@ pub fn read_lineage(seen: &Observation, mut memory: Memory, leader: &NodeName, b
 
 /// Compares the history of a stopped server, repairs it if needed, and starts it as a standby.
 pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decision {
-    let Data::Present(control) = &seen.data else {
+    let DataDirState::Present(control) = &seen.data else {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     };
     let waits = memory.waits(seen.now, |task| {
@@ -102,11 +102,11 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         None => None,
     };
     match found {
-        Some(Lineage::Agrees) => {
+        Some(HistoryComparison::Agrees) => {
             memory.replica.same_history = epoch.map(|epoch| (leader.clone(), epoch));
             start_standby(seen, memory, &view, leader)
         }
-        Some(Lineage::Diverged { fork }) if clean || twin || !can_rewind(seen, control) => {
+        Some(HistoryComparison::Diverged { fork }) if clean || twin || !can_rewind(seen, control) => {
             diverged(seen, memory, leader, control, history, fork)
         }
         _ if can_rewind(seen, control) => {
@@ -129,33 +129,33 @@ fn doubt(
     seen: &Observation,
     memory: Memory,
     leader: &NodeName,
-    control: &Control,
+    control: &ControlData,
     history: &LeaderHistory,
 ) -> Decision {
     let (timeline, least) = control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint));
     let own = if timeline == control.timeline { seen.timelines.own.as_slice() } else { &[] };
     match lineage(timeline, least, false, own, history) {
         // `pg_rewind` needs a server that was stopped cleanly.
-        Lineage::Diverged { .. }
+        HistoryComparison::Diverged { .. }
             if control.state == ControlState::InArchiveRecovery && can_rewind(seen, control) =>
         {
             Decision::act(seen, memory, Reason::RecoverFirst, [Step::Begin(Task::RecoverCrash)])
         }
-        Lineage::Diverged { fork } => diverged(seen, memory, leader, control, history, fork),
-        Lineage::Agrees => start_standby(seen, memory, &seen.view(), leader),
+        HistoryComparison::Diverged { fork } => diverged(seen, memory, leader, control, history, fork),
+        HistoryComparison::Agrees => start_standby(seen, memory, &seen.view(), leader),
     }
 }
 
 /// True if the server last ran as a standby, so it has acknowledged no commits of its own. Whether
 /// its WAL goes too far is checked while it runs.
-pub fn ran_as_standby(control: &Control) -> bool {
+pub fn ran_as_standby(control: &ControlData) -> bool {
     control.standby_signal
         || matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery)
 }
 
 fn start_standby(seen: &Observation, mut memory: Memory, view: &ClusterView, leader: &NodeName) -> Decision {
     let timeline = match &seen.data {
-        Data::Present(control) => control.timeline,
+        DataDirState::Present(control) => control.timeline,
         _ => Timeline::default(),
     };
     let upstream = upstream::source(seen, &memory, view, leader, timeline);
@@ -171,7 +171,7 @@ fn checkpointed(view: &ClusterView, leader: &NodeName) -> bool {
     view.members.get(leader).is_some_and(|member| !member.checkpoint_pending)
 }
 
-fn can_rewind(seen: &Observation, control: &Control) -> bool {
+fn can_rewind(seen: &Observation, control: &ControlData) -> bool {
     seen.me.repair.rewind && control.rewindable
 }
 
@@ -180,7 +180,7 @@ fn diverged(
     seen: &Observation,
     mut memory: Memory,
     leader: &NodeName,
-    control: &Control,
+    control: &ControlData,
     history: &LeaderHistory,
     fork: Lsn,
 ) -> Decision {
@@ -216,7 +216,7 @@ pub fn again(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision 
     if !leader_takes_writes(&view, leader) || !checkpointed(&view, leader) {
         return Decision::wait(seen, memory, Reason::WaitForSettled(leader.clone()));
     }
-    if seen.postgres.process != Process::Gone {
+    if seen.postgres.process != ProcessState::Gone {
         // Another process started this server. It must not run on half-rewound data.
         return step_down::step_down(seen, memory, Reason::ToxicData(Unfinished::Rewind));
     }

@@ -76,7 +76,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use config::ClusterConfig;
-    use dcs::{Member, Status};
+    use dcs::{Member, StatusRecord};
 
     use super::*;
     use crate::sample::{self, name};
@@ -92,7 +92,7 @@ mod tests {
 
     /// What `n2` sees. It streams from `n3`, and `n1` leads. `urls` are those of `n1` and `n3`.
     fn seen([leader, other]: [Option<&str>; 2]) -> Observation {
-        let mut view = sample::view(Status::default());
+        let mut view = sample::view(StatusRecord::default());
         let member = |url: Option<&str>| Member {
             state: "running".to_string(),
             conn_url: url.map(ToString::to_string),

@@ -13,15 +13,15 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use config::PermanentSlot;
-use dcs::{ClusterView, Lsn, Status};
+use dcs::{ClusterView, Lsn, StatusRecord};
 
 use crate::memory::Memory;
-use crate::observation::{Asked, Observation};
-use crate::postgres::{Running, Slot};
+use crate::observation::{Observation, PeerReply};
+use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
-use crate::slots::wanted::{Kind, User, Wanted};
-use crate::step::{SlotChange, Step, Why};
-pub use problems::{Problem, problems, shared_slot};
+use crate::slots::wanted::{SlotConsumer, SlotKind, WantedSlot};
+use crate::step::{SlotChange, SlotDropReason, Step};
+pub use problems::{SlotProblem, problems, shared_slot};
 pub use standby_slots::{STANDBY_SLOTS, standby_slots};
 
 /// Returns the changes that the local slots need, according to the members and the cluster's
@@ -36,8 +36,8 @@ pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
     let mut changes = Vec::new();
     for (name, wanted) in &wanted {
         match running.slots.iter().find(|slot| slot.name == **name) {
-            None if matches!(wanted.kind, Kind::Logical { .. }) && is_missed(memory, view, running, name) => {
-            }
+            None if matches!(wanted.kind, SlotKind::Logical { .. })
+                && is_missed(memory, view, running, name) => {}
             None => changes.extend(create(name, wanted, running)),
             Some(slot) if is_kept_by_postgres(slot, running) => {}
             Some(slot) => {
@@ -93,7 +93,7 @@ pub fn keep(seen: &Observation, memory: &mut Memory) -> Option<Step> {
 
 /// True if a slot may be dropped: it is neither in use nor in `ignore_slots`, the cluster is not
 /// paused, and the data from the store is complete.
-fn may_drop(seen: &Observation, view: &ClusterView, running: &Running, name: &str) -> bool {
+fn may_drop(seen: &Observation, view: &ClusterView, running: &RunningPostgres, name: &str) -> bool {
     let complete = seen.store.reachable
         && view.leader.is_some()
         && view.config.as_ref().is_some_and(|config| config.value.is_object())
@@ -104,20 +104,25 @@ fn may_drop(seen: &Observation, view: &ClusterView, running: &Running, name: &st
 
 /// Creates a missing slot if possible. A new logical slot starts at the present position, so a
 /// standby copies it from the leader instead.
-fn create(name: &str, wanted: &Wanted, running: &Running) -> Option<SlotChange> {
+fn create(name: &str, wanted: &WantedSlot, running: &RunningPostgres) -> Option<SlotChange> {
     let name = String::from(name);
     match &wanted.kind {
-        Kind::Physical => Some(SlotChange::Create(name)),
-        Kind::Logical { database, plugin } if running.standby.is_none() => {
+        SlotKind::Physical => Some(SlotChange::Create(name)),
+        SlotKind::Logical { database, plugin } if running.standby.is_none() => {
             Some(SlotChange::CreateLogical { name, database: database.clone(), plugin: plugin.clone() })
         }
-        Kind::Logical { .. } => None,
+        SlotKind::Logical { .. } => None,
     }
 }
 
 /// True if a slot on a standby prevents Postgres 17 from synchronizing the leader's slot of the
 /// same name. One such slot stops the synchronization of all slots.
-fn is_in_the_way(seen: &Observation, view: &ClusterView, running: &Running, slot: &Slot) -> bool {
+fn is_in_the_way(
+    seen: &Observation,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    slot: &ReplicationSlot,
+) -> bool {
     running.syncs_slots
         && !slot.physical
         && !slot.synced
@@ -127,11 +132,11 @@ fn is_in_the_way(seen: &Observation, view: &ClusterView, running: &Running, slot
 
 /// Adds the logical slots that earlier leaders had and this one never had. The leader keeps
 /// publishing them, so that the next leader knows them too.
-pub fn carry_on(
-    status: &mut Status,
+pub fn inherit_logical_slots(
+    status: &mut StatusRecord,
     settings: &config::ClusterConfig,
     memory: &Memory,
-    before: &Status,
+    before: &StatusRecord,
     here: impl Fn(&str) -> bool,
 ) {
     let logical = settings.slots.iter().filter(|(_, slot)| matches!(slot, PermanentSlot::Logical { .. }));
@@ -183,7 +188,7 @@ pub fn lacked_by(
 /// Returns the logical slots that this leader has, or had before it stopped, and that the member
 /// lacks.
 pub fn left_behind(seen: &Observation, view: &ClusterView, name: &config::NodeName) -> Vec<String> {
-    let Some(Asked::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
+    let Some(PeerReply::Answered(_, answer)) = seen.peers.get(name).map(|peer| &peer.answer) else {
         return Vec::new();
     };
     let own = seen.postgres.running.as_ref().map(|running| {
@@ -232,11 +237,11 @@ fn needless(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
-    running: &Running,
-    slot: &Slot,
-) -> Option<Why> {
+    running: &RunningPostgres,
+    slot: &ReplicationSlot,
+) -> Option<SlotDropReason> {
     if is_in_the_way(seen, view, running, slot) {
-        return Some(Why::Blocks);
+        return Some(SlotDropReason::Blocks);
     }
     let original = has_originals(seen, running);
     if slot.failover || is_kept_by_postgres(slot, running) || (original && is_postgres_own(&slot.name)) {
@@ -246,10 +251,10 @@ fn needless(
     let elsewhere =
         matches!(seen.settings.slots.get(&slot.name), Some(PermanentSlot::Physical { only: Some(_) }));
     if elsewhere || is_members(view, slot) {
-        return Some(Why::Unknown);
+        return Some(SlotDropReason::Unknown);
     }
     let used = memory.slots.last_used.get(&slot.name)?;
-    (seen.now.since(*used) >= seen.settings.member_slots_ttl).then_some(Why::Unknown)
+    (seen.now.since(*used) >= seen.settings.member_slots_ttl).then_some(SlotDropReason::Unknown)
 }
 
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A
@@ -258,44 +263,44 @@ fn needless(
 fn unfit(
     seen: &Observation,
     view: &ClusterView,
-    running: &Running,
-    wanted: &Wanted,
-    slot: &Slot,
+    running: &RunningPostgres,
+    wanted: &WantedSlot,
+    slot: &ReplicationSlot,
 ) -> Option<SlotChange> {
     // Before its promotion, this node does not know yet what the other members need.
     let settled = !seen.holds_lease() || seen.is_primary();
     let why = if is_in_the_way(seen, view, running, slot) {
-        Why::Blocks
+        SlotDropReason::Blocks
     } else if !wanted.is(slot) {
-        Why::Different
+        SlotDropReason::Different
     } else if slot.lost {
-        Why::Lost
-    } else if slot.physical && wanted.user == User::Elsewhere && slot.holds_xmin && settled {
-        Why::Stale
-    } else if slot.physical && wanted.user != User::Here && slot.restart.is_none() {
-        Why::Empty
+        SlotDropReason::Lost
+    } else if slot.physical && wanted.user == SlotConsumer::Elsewhere && slot.holds_xmin && settled {
+        SlotDropReason::Stale
+    } else if slot.physical && wanted.user != SlotConsumer::Here && slot.restart.is_none() {
+        SlotDropReason::Empty
     } else {
         return None;
     };
     let last = wanted.permanent
-        && matches!(why, Why::Different | Why::Lost)
+        && matches!(why, SlotDropReason::Different | SlotDropReason::Lost)
         && (has_originals(seen, running) || !view.status.slots.contains_key(&slot.name));
     (!slot.active && !last).then(|| SlotChange::Drop(slot.name.clone(), why))
 }
 
 /// Advances an unused slot to the position of its consumer elsewhere, but not past the local WAL.
-fn advance(slot: &Slot, wanted: &Wanted, running: &Running) -> Option<SlotChange> {
+fn advance(slot: &ReplicationSlot, wanted: &WantedSlot, running: &RunningPostgres) -> Option<SlotChange> {
     let here = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
     let to = wanted.to?.min(here);
-    if slot.active || slot.lost || wanted.user == User::Here {
+    if slot.active || slot.lost || wanted.user == SlotConsumer::Here {
         return None;
     }
     let name = slot.name.clone();
     match &wanted.kind {
-        Kind::Physical => (!slot.holds_xmin && slot.restart.is_some_and(|at| at < to))
+        SlotKind::Physical => (!slot.holds_xmin && slot.restart.is_some_and(|at| at < to))
             .then_some(SlotChange::Advance(name, to)),
         // On the primary, the consumer advances its logical slot.
-        Kind::Logical { database, .. } => (running.standby.is_some()
+        SlotKind::Logical { database, .. } => (running.standby.is_some()
             && slot.confirmed.is_some_and(|at| at < to))
         .then(|| SlotChange::AdvanceLogical { name, database: database.clone(), to }),
     }
@@ -328,7 +333,7 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
     };
     wanted::wanted(seen, memory, view)
         .into_iter()
-        .filter(|(_, wanted)| matches!(wanted.kind, Kind::Logical { .. }))
+        .filter(|(_, wanted)| matches!(wanted.kind, SlotKind::Logical { .. }))
         .filter(|(name, wanted)| missing(name) && wanted.to.is_some_and(|at| at <= standby.replayed))
         .map(|(name, _)| name.into_owned())
         .collect()
@@ -343,17 +348,17 @@ pub fn told(seen: &Observation, slots: &BTreeMap<String, Lsn>) -> Vec<SlotChange
     if !seen.settings.use_slots {
         return Vec::new();
     }
-    let moved = |slot: &Slot| {
+    let moved = |slot: &ReplicationSlot| {
         let kind = match (&slot.database, &slot.plugin) {
             (Some(database), Some(plugin)) => {
-                Kind::Logical { database: database.clone(), plugin: plugin.clone() }
+                SlotKind::Logical { database: database.clone(), plugin: plugin.clone() }
             }
-            _ => Kind::Physical,
+            _ => SlotKind::Physical,
         };
         let to = slots.get(&slot.name).copied();
-        advance(slot, &Wanted { kind, user: User::Elsewhere, to, permanent: false }, running)
+        advance(slot, &WantedSlot { kind, user: SlotConsumer::Elsewhere, to, permanent: false }, running)
     };
-    let ours = |slot: &&Slot| {
+    let ours = |slot: &&ReplicationSlot| {
         !wanted::is_ignored(slot, &seen.settings.ignore_slots) && !is_kept_by_postgres(slot, running)
     };
     running.slots.iter().filter(ours).filter_map(moved).collect()

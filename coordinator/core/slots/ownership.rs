@@ -4,23 +4,23 @@ use dcs::ClusterView;
 
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::{Running, Slot};
+use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::tags::slot_name;
 
 /// True if clients use the slots of this server. On other servers they are copies of the leader's
 /// slots.
-pub fn has_originals(seen: &Observation, running: &Running) -> bool {
+pub fn has_originals(seen: &Observation, running: &RunningPostgres) -> bool {
     running.standby.is_none() || seen.holds_lease()
 }
 
 /// True if Postgres 17 synchronizes this slot. Then no command can change it on a standby.
-pub fn is_kept_by_postgres(slot: &Slot, running: &Running) -> bool {
+pub fn is_kept_by_postgres(slot: &ReplicationSlot, running: &RunningPostgres) -> bool {
     slot.synced && running.standby.is_some()
 }
 
 /// True if an earlier leader had this logical slot, also if the slot had lost changes, and this
 /// server never had it. Do not create it: its consumer would skip changes without an error.
-pub fn is_missed(memory: &Memory, view: &ClusterView, running: &Running, name: &str) -> bool {
+pub fn is_missed(memory: &Memory, view: &ClusterView, running: &RunningPostgres, name: &str) -> bool {
     let status = &view.status;
     let known = status.slots.contains_key(name) || status.lost_slots.contains(name);
     running.standby.is_none() && known && !memory.slots.existed.contains(name)
@@ -39,7 +39,7 @@ pub fn is_postgres_own(name: &str) -> bool {
 
 /// True if the slot belongs to a member. That member streams from another server now, and gets a
 /// slot wherever it should stream from.
-pub fn is_members(view: &ClusterView, slot: &Slot) -> bool {
+pub fn is_members(view: &ClusterView, slot: &ReplicationSlot) -> bool {
     slot.physical && view.members.keys().any(|member| slot_name(member.as_str()) == slot.name)
 }
 

@@ -10,14 +10,14 @@ use dcs::ClusterView;
 
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::{Running, Slot};
+use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
-use crate::slots::wanted::{Kind, Wanted, is_ignored, wanted};
+use crate::slots::wanted::{SlotKind, WantedSlot, is_ignored, wanted};
 use crate::tags::slot_name;
 
 /// A slot that needs the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct SlotProblem {
     /// Slot name.
     pub slot: String,
     /// What is wrong.
@@ -29,13 +29,13 @@ pub struct Problem {
     pub stops: bool,
 }
 
-fn problem(slot: &str, cause: String, way_out: String) -> Problem {
-    Problem { slot: String::from(slot), cause, way_out, stops: true }
+fn problem(slot: &str, cause: String, way_out: String) -> SlotProblem {
+    SlotProblem { slot: String::from(slot), cause, way_out, stops: true }
 }
 
 /// Returns the slots that need the operator.
 #[must_use]
-pub fn problems(seen: &Observation, memory: &Memory) -> Vec<Problem> {
+pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return Vec::new() };
     if !seen.settings.use_slots {
         return Vec::new();
@@ -60,7 +60,7 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<Problem> {
 /// Reports another member whose name gives the same slot name as `me`, such as `db-1` and `DB_1`.
 /// A slot has only one reader, and a leader has no slot of its own name.
 #[must_use]
-pub fn shared_slot(view: &ClusterView, me: &NodeName) -> Option<Problem> {
+pub fn shared_slot(view: &ClusterView, me: &NodeName) -> Option<SlotProblem> {
     let slot = slot_name(me.as_str());
     let other = view.members.keys().find(|name| *name != me && slot_name(name.as_str()) == slot)?;
     let cause = format!("the names {me} and {other} give the same slot name, so not both members can stream");
@@ -73,9 +73,9 @@ fn missing(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
     name: &str,
-) -> Option<Problem> {
+) -> Option<SlotProblem> {
     let Some(PermanentSlot::Logical { plugin, .. }) = seen.settings.slots.get(name) else { return None };
     is_missed(memory, view, running, name).then(|| {
         let cause = match view.status.lost_slots.contains(name) {
@@ -95,7 +95,7 @@ fn missing(
 }
 
 /// Reports a slot that has lost WAL or differs from the settings.
-fn unfit(wanted: &Wanted, slot: &Slot) -> Option<Problem> {
+fn unfit(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProblem> {
     let name = &slot.name;
     if !wanted.is(slot) {
         let is = match (&slot.database, &slot.plugin) {
@@ -103,8 +103,8 @@ fn unfit(wanted: &Wanted, slot: &Slot) -> Option<Problem> {
             _ => String::from("physical"),
         };
         let says = match &wanted.kind {
-            Kind::Physical => String::from("physical"),
-            Kind::Logical { database, plugin } => format!("of database {database} and plugin {plugin}"),
+            SlotKind::Physical => String::from("physical"),
+            SlotKind::Logical { database, plugin } => format!("of database {database} and plugin {plugin}"),
         };
         let way_out = format!(
             "correct the settings; or drop the slot if nothing reads it (SELECT pg_drop_replication_slot('{name}')), and it is created again"
@@ -133,10 +133,10 @@ fn unfit(wanted: &Wanted, slot: &Slot) -> Option<Problem> {
 fn unnamed(
     seen: &Observation,
     view: &ClusterView,
-    running: &Running,
-    slot: &Slot,
+    running: &RunningPostgres,
+    slot: &ReplicationSlot,
     original: bool,
-) -> Option<Problem> {
+) -> Option<SlotProblem> {
     let name = &slot.name;
     if original && slot.failover && !running.syncs_slots {
         let way_out = "set sync_replication_slots and hot_standby_feedback to on in the cluster's settings (postgresql.parameters)";
@@ -163,6 +163,6 @@ fn unnamed(
             seen.settings.member_slots_ttl.as_secs()
         );
         let cause = String::from("nothing reads it, and neither slots nor ignore_slots names it");
-        Problem { stops: false, ..problem(name, cause, way_out) }
+        SlotProblem { stops: false, ..problem(name, cause, way_out) }
     })
 }

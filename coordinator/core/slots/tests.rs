@@ -11,8 +11,8 @@ use super::*;
 use crate::sample::{self, view};
 
 /// A failover slot that was created on this server, and not copied by Postgres.
-fn slot(name: &str) -> Slot {
-    Slot {
+fn slot(name: &str) -> ReplicationSlot {
+    ReplicationSlot {
         name: name.to_string(),
         physical: false,
         active: false,
@@ -28,16 +28,16 @@ fn slot(name: &str) -> Slot {
 }
 
 /// The leader has these logical slots at position 80. Postgres synchronizes those in `failover`.
-fn leader_has(slots: &[&str], failover: &[&str]) -> Status {
-    Status {
+fn leader_has(slots: &[&str], failover: &[&str]) -> StatusRecord {
+    StatusRecord {
         slots: slots.iter().map(|name| ((*name).to_string(), Lsn(80))).collect(),
         failover_slots: failover.iter().map(|name| (*name).to_string()).collect(),
-        ..Status::default()
+        ..StatusRecord::default()
     }
 }
 
 /// A standby with these slots. The cluster's settings name the logical slot `app`.
-fn standby(status: Status, slots: Vec<Slot>) -> Observation {
+fn standby(status: StatusRecord, slots: Vec<ReplicationSlot>) -> Observation {
     let app = PermanentSlot::Logical { database: "postgres".to_string(), plugin: "pgoutput".to_string() };
     let settings = ClusterConfig { slots: [("app".to_string(), app)].into(), ..ClusterConfig::default() };
     sample::standby(settings, view(status), slots)
@@ -63,7 +63,7 @@ fn logical(seen: &Observation) -> Vec<SlotChange> {
 #[test]
 fn the_last_copy_of_a_subscriptions_slot_stays() {
     let seen = |status| standby(status, vec![slot("sub")]);
-    let dropped = vec![SlotChange::Drop("sub".to_string(), Why::Blocks)];
+    let dropped = vec![SlotChange::Drop("sub".to_string(), SlotDropReason::Blocks)];
     let newer = leader_has(&["sub"], &["sub"]);
     assert_eq!(logical(&seen(newer.clone())), dropped, "the leader has a newer one");
 
@@ -79,17 +79,17 @@ fn the_last_copy_of_a_subscriptions_slot_stays() {
     let mut paused = seen(newer.clone());
     Arc::make_mut(&mut paused.settings).pause = true;
     assert_eq!(logical(&paused), vec![]);
-    let used = Slot { active: true, ..slot("sub") };
+    let used = ReplicationSlot { active: true, ..slot("sub") };
     assert_eq!(logical(&standby(newer, vec![used])), vec![]);
 }
 
 #[test]
 fn a_slot_of_the_settings_is_copied_by_postgres_or_by_us_and_never_by_both() {
     let newer = || leader_has(&["app"], &["app"]);
-    let ours = Slot { failover: false, ..slot("app") };
-    let dropped = vec![SlotChange::Drop("app".to_string(), Why::Blocks)];
+    let ours = ReplicationSlot { failover: false, ..slot("app") };
+    let dropped = vec![SlotChange::Drop("app".to_string(), SlotDropReason::Blocks)];
     assert_eq!(logical(&standby(newer(), vec![ours.clone()])), dropped, "it is in the way");
-    let theirs = Slot { synced: true, ..slot("app") };
+    let theirs = ReplicationSlot { synced: true, ..slot("app") };
     assert_eq!(logical(&standby(newer(), vec![theirs])), vec![], "Postgres advances it");
 
     // Before version 17 Postgres copies no slots.
@@ -123,12 +123,12 @@ fn two_members_whose_names_give_one_slot_name_are_reported() {
     for (me, other, is_shared) in
         [("db-1", "db_1", true), ("db", "DB", true), (&first, &second, true), ("db-1", "db-2", false)]
     {
-        let mut view = view(Status::default());
+        let mut view = view(StatusRecord::default());
         view.members = [me, other].map(|name| (sample::name(name), dcs::Member::default())).into();
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.me.name = sample::name(me);
         let told = problems(&seen, &memory());
-        let names_both = |one: &Problem| one.stops && one.cause.contains(me) && one.cause.contains(other);
+        let names_both = |one: &SlotProblem| one.stops && one.cause.contains(me) && one.cause.contains(other);
         assert_eq!(told.iter().any(names_both), is_shared, "{told:?}");
     }
 }

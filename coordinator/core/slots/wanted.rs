@@ -9,16 +9,16 @@ use dcs::{ClusterView, Lsn, Member};
 
 use crate::memory::Memory;
 use crate::observation::Observation;
-use crate::postgres::Slot;
+use crate::postgres::ReplicationSlot;
 use crate::tags::{is_true, slot_name};
 
 /// A slot that should exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedSlot {
     /// Physical or logical.
-    pub kind: Kind,
+    pub kind: SlotKind,
     /// Which server its consumer streams from.
-    pub user: User,
+    pub user: SlotConsumer,
     /// Its position on the leader, or the position of its consumer on another server.
     pub to: Option<Lsn>,
     /// True if the cluster's settings name it (`slots`). Its consumer is not a member, so only the
@@ -28,7 +28,7 @@ pub struct Wanted {
 
 /// Which server the consumer of a slot streams from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum User {
+pub enum SlotConsumer {
     /// From this server; the consumer advances the slot.
     Here,
     /// From another server.
@@ -37,7 +37,7 @@ pub enum User {
     Away,
 }
 
-impl User {
+impl SlotConsumer {
     fn is_here(here: bool) -> Self {
         if here { Self::Here } else { Self::Elsewhere }
     }
@@ -45,7 +45,7 @@ impl User {
 
 /// Type of a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
+pub enum SlotKind {
     /// Physical: streams WAL.
     Physical,
     /// Logical: streams decoded changes.
@@ -57,13 +57,13 @@ pub enum Kind {
     },
 }
 
-impl Wanted {
+impl WantedSlot {
     /// True if the slot has this type.
     #[must_use]
-    pub fn is(&self, slot: &Slot) -> bool {
+    pub fn is(&self, slot: &ReplicationSlot) -> bool {
         match &self.kind {
-            Kind::Physical => slot.physical,
-            Kind::Logical { database, plugin } => {
+            SlotKind::Physical => slot.physical,
+            SlotKind::Logical { database, plugin } => {
                 !slot.physical
                     && slot.database.as_ref() == Some(database)
                     && slot.plugin.as_ref() == Some(plugin)
@@ -87,7 +87,7 @@ pub fn wanted<'a>(
     seen: &'a Observation,
     memory: &'a Memory,
     view: &'a ClusterView,
-) -> BTreeMap<Cow<'a, str>, Wanted> {
+) -> BTreeMap<Cow<'a, str>, WantedSlot> {
     let mut wanted = of_members(seen, view);
     let mine = slot_name(seen.me.name.as_str());
     if !seen.me.tags.may_lead() {
@@ -95,30 +95,31 @@ pub fn wanted<'a>(
     }
     for slot in kept(seen, memory, view) {
         if slot != mine {
-            let away = Wanted { kind: Kind::Physical, user: User::Away, to: None, permanent: false };
+            let away =
+                WantedSlot { kind: SlotKind::Physical, user: SlotConsumer::Away, to: None, permanent: false };
             wanted.entry(Cow::Borrowed(slot)).or_insert(away);
         }
     }
     for (name, slot) in &seen.settings.slots {
         let Some(kind) = permanent(seen, view, slot) else { continue };
         // Slots of members take precedence, and a member needs no slot on itself.
-        if wanted.contains_key(name.as_str()) || (*name == mine && kind == Kind::Physical) {
+        if wanted.contains_key(name.as_str()) || (*name == mine && kind == SlotKind::Physical) {
             continue;
         }
         let follower = view.members.iter().find(|(member, _)| slot_name(member.as_str()) == *name);
         let cascades = follower.is_some_and(|(_, member)| upstream(member).is_some());
-        let user = User::is_here(kind == Kind::Physical && leads(seen) && !cascades);
+        let user = SlotConsumer::is_here(kind == SlotKind::Physical && leads(seen) && !cascades);
         // On the leader, the slot of a cascading standby is not used. Advance it to the position
         // that the standby reports.
         let told = follower.filter(|_| cascades).and_then(|(_, member)| member.xlog_location);
         let to = view.status.slots.get(name).copied().max(told);
-        wanted.insert(Cow::Borrowed(name), Wanted { kind, user, to, permanent: true });
+        wanted.insert(Cow::Borrowed(name), WantedSlot { kind, user, to, permanent: true });
     }
     wanted
 }
 
 /// Returns slots for all members that stream from this server, or may do so after a failover.
-fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, Wanted> {
+fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, WantedSlot> {
     let me = seen.me.name.as_str();
     let mine = slot_name(me);
     let keeps = !seen.settings.member_slots_ttl.is_zero();
@@ -145,8 +146,8 @@ fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a,
         let asked = seen.failsafe.leaves.get(name).and_then(|leave| leave.at);
         let told = from.and(member.xlog_location.max(asked));
         let to = view.status.slots.get(&*slot).copied().max(told);
-        let user = User::is_here(used);
-        wanted.insert(slot, Wanted { kind: Kind::Physical, user, to, permanent: false });
+        let user = SlotConsumer::is_here(used);
+        wanted.insert(slot, WantedSlot { kind: SlotKind::Physical, user, to, permanent: false });
     }
     wanted
 }
@@ -167,19 +168,21 @@ fn kept<'a>(
 }
 
 /// Returns the type of a permanent slot on this node, or `None` if it should not exist here.
-fn permanent(seen: &Observation, view: &ClusterView, slot: &PermanentSlot) -> Option<Kind> {
+fn permanent(seen: &Observation, view: &ClusterView, slot: &PermanentSlot) -> Option<SlotKind> {
     let cluster = match seen.settings.standby_cluster {
         Some(_) => ClusterKind::Standby,
         None => ClusterKind::Primary,
     };
     match slot {
-        PermanentSlot::Physical { only } => only.is_none_or(|only| only == cluster).then_some(Kind::Physical),
+        PermanentSlot::Physical { only } => {
+            only.is_none_or(|only| only == cluster).then_some(SlotKind::Physical)
+        }
         // Logical decoding needs old catalog rows. The primary keeps them only for standbys that
         // report their needs through streaming.
         PermanentSlot::Logical { database, plugin } => {
             let heard = leads(seen) || streams_to_the_leader(seen, view);
             (cluster == ClusterKind::Primary && heard)
-                .then(|| Kind::Logical { database: database.clone(), plugin: plugin.clone() })
+                .then(|| SlotKind::Logical { database: database.clone(), plugin: plugin.clone() })
         }
     }
 }
@@ -205,7 +208,7 @@ fn streams_to_the_leader(seen: &Observation, view: &ClusterView) -> bool {
 
 /// True if `ignore_slots` in the settings matches this slot.
 #[must_use]
-pub fn is_ignored(slot: &Slot, matchers: &[SlotMatcher]) -> bool {
+pub fn is_ignored(slot: &ReplicationSlot, matchers: &[SlotMatcher]) -> bool {
     let kind = if slot.physical { "physical" } else { "logical" };
     let same =
         |wanted: &Option<String>, is: Option<&str>| wanted.as_deref().is_none_or(|name| is == Some(name));

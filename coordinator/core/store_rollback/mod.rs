@@ -11,7 +11,7 @@ use config::SynchronousMode;
 use dcs::{ClusterView, Epoch, Revision, Timeline};
 
 use crate::memory::{KnownStore, Memory, PossibleLeaders};
-use crate::observation::{Asked, Observation, OldRecords, RestoredStore};
+use crate::observation::{Observation, OldRecords, PeerReply, RestoredStore};
 use crate::obstacle::Obstacle;
 use crate::sync::{candidate, primary};
 use crate::timeline;
@@ -129,10 +129,14 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> O
 /// Returns a member that knows a later timeline than the store. The store's data is then outdated,
 /// including what it says about this node.
 #[must_use]
-pub fn unheard_of(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<Obstacle> {
+pub fn member_with_later_timeline(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+) -> Option<Obstacle> {
     let told = timeline::told(view, None).max(memory.store.known.timeline);
     seen.peers.iter().find_map(|(name, peer)| match &peer.answer {
-        Asked::Answered(_, answer) => {
+        PeerReply::Answered(_, answer) => {
             let timeline = answer.known.filter(|known| *known > told)?;
             Some(Obstacle::LaterTimeline { member: name.clone(), timeline })
         }
@@ -140,9 +144,9 @@ pub fn unheard_of(seen: &Observation, memory: &Memory, view: &ClusterView) -> Op
     })
 }
 
-/// Like `unheard_of`, but only in a synchronous or failsafe mode. In other modes it applies only if
+/// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. In other modes it applies only if
 /// `patient` is set, which gives that member time to start its server.
 #[must_use]
 pub fn outdated(seen: &Observation, memory: &Memory, view: &ClusterView, patient: bool) -> Option<Obstacle> {
-    unheard_of(seen, memory, view).filter(|_| guarded(seen) || patient)
+    member_with_later_timeline(seen, memory, view).filter(|_| guarded(seen) || patient)
 }

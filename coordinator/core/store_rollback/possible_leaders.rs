@@ -8,7 +8,7 @@ use config::{NodeName, SynchronousMode};
 use dcs::{Moment, SyncState, Timeline};
 
 use crate::memory::PossibleLeaders;
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::step::Step;
 use crate::sync::primary;
 
@@ -76,7 +76,7 @@ fn others<'a>(me: &'a NodeName, record: &'a SyncState) -> impl Iterator<Item = &
 /// older one has lost its memory, so its report does not count.
 fn denies(seen: &Observation, name: &NodeName, since: Moment, known: Timeline) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(Asked::Answered(at, answer)) if *at >= since => answer
+        Some(PeerReply::Answered(at, answer)) if *at >= since => answer
             .known
             .map_or(answer.timeline.is_some_and(|theirs| theirs <= known), |theirs| theirs == known),
         _ => false,

@@ -6,9 +6,9 @@ use config::{NodeName, SynchronousMode};
 use dcs::{ClusterView, Failover, SyncState};
 
 use crate::memory::{Memory, ReplacedSyncRecord};
-use crate::observation::{Asked, Observation};
+use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::postgres::{Control, Data, Process};
+use crate::postgres::{ControlData, DataDirState, ProcessState};
 use crate::step::Step;
 use crate::sync::primary;
 use crate::tags::is_true;
@@ -60,7 +60,7 @@ pub fn membership(seen: &Observation, view: &ClusterView, name: &NodeName) -> Op
 /// it. With `quorum` 0 the old leader is skipped: WAL that only it has was never acknowledged
 /// (F141).
 #[must_use]
-pub fn compares(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
+pub fn must_compare_with(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
     match record(seen, view) {
         Some(record) if record.quorum == 0 => names(record, name.as_str()) && !leads(record, name.as_str()),
         Some(record) => names(record, name.as_str()),
@@ -103,7 +103,7 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
 /// Returns the last answer of this member.
 pub fn answer<'a>(seen: &'a Observation, name: &NodeName) -> Option<&'a PeerAnswer> {
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(Asked::Answered(_, answer)) => Some(answer),
+        Some(PeerReply::Answered(_, answer)) => Some(answer),
         _ => None,
     }
 }
@@ -139,11 +139,11 @@ pub fn put_back(seen: &Observation, memory: &Memory) -> Option<Step> {
     let (before, view) = (memory.sync.replaced_record.as_ref()?, seen.view());
     // Before its first write, a promoted Postgres removes `standby.signal` and records the new
     // timeline.
-    let reached = |control: &Control| {
+    let reached = |control: &ControlData| {
         control.minimum_recovery.map_or(control.timeline, |(at, _)| at.max(control.timeline))
     };
-    let unpromoted = matches!(&seen.data, Data::Present(control) if control.standby_signal && reached(control) <= before.timeline);
-    if !unpromoted || seen.postgres.process != Process::Gone || primary::behind(seen, &view) {
+    let unpromoted = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
+    if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::behind(seen, &view) {
         return None;
     }
     let alone = primary::mine(seen, &view)?;

@@ -14,10 +14,10 @@ use dcs::{ClusterView, Epoch, Lsn, SyncState};
 use crate::decision::Decision;
 use crate::memory::{ClosedServer, Memory};
 use crate::observation::Observation;
-use crate::postgres::Running;
+use crate::postgres::RunningPostgres;
 use crate::reason::Reason;
 use crate::step::Step;
-use crate::sync::resolver::Wait;
+use crate::sync::resolver::RequiredAcks;
 use crate::sync::{primary, standby_names};
 use crate::task::Task;
 
@@ -26,7 +26,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 
 /// Decision about a closed server, which accepts no clients.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum GateVerdict {
     /// Open it.
     Admit,
     /// Keep it closed, for this reason.
@@ -50,7 +50,7 @@ pub fn stays_closed(seen: &Observation, memory: &Memory) -> bool {
         Some(running) => {
             let mut memory = memory.clone();
             memory.sync.opening_failed_at = None;
-            matches!(judge(seen, &mut memory, &seen.view(), epoch, running), Some(Verdict::Hold(_)))
+            matches!(judge(seen, &mut memory, &seen.view(), epoch, running), Some(GateVerdict::Hold(_)))
         }
     }
 }
@@ -69,8 +69,8 @@ pub fn judge(
     memory: &mut Memory,
     view: &ClusterView,
     epoch: Epoch,
-    running: &Running,
-) -> Option<Verdict> {
+    running: &RunningPostgres,
+) -> Option<GateVerdict> {
     if !running.closed {
         memory.sync.closed_server = None;
         return None;
@@ -81,18 +81,18 @@ pub fn judge(
     let verdict = match voters(seen, view).filter(|_| strict(seen)) {
         _ if strict(seen) && unknown(seen, view) => {
             let whom = String::from("the synchronous standbys");
-            Verdict::Hold(Reason::NotAdmitted { whom, lacks: Some(0) })
+            GateVerdict::Hold(Reason::NotAdmitted { whom, lacks: Some(0) })
         }
-        None => Verdict::Admit,
+        None => GateVerdict::Admit,
         Some(record) => match lacking(seen, running, record, until) {
-            Some(because) => Verdict::Hold(because),
-            None => Verdict::Admit,
+            Some(because) => GateVerdict::Hold(because),
+            None => GateVerdict::Admit,
         },
     };
     Some(match verdict {
         // The last attempt failed, and the server was closed again.
-        Verdict::Admit if memory.sync.opening_failed_at.is_some_and(|at| seen.now < at + AGAIN) => {
-            Verdict::Hold(Reason::Admitting { failed: true })
+        GateVerdict::Admit if memory.sync.opening_failed_at.is_some_and(|at| seen.now < at + AGAIN) => {
+            GateVerdict::Hold(Reason::Admitting { failed: true })
         }
         other => other,
     })
@@ -116,11 +116,11 @@ fn voters<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState
 /// Returns the reason if too few standbys have the WAL up to `until`. All but `quorum` members of
 /// the sync record must have it, so that each candidate finds it (see `resolver.rs`). In addition,
 /// as many standbys as a commit needs must have it.
-fn lacking(seen: &Observation, running: &Running, record: &SyncState, until: Lsn) -> Option<Reason> {
+fn lacking(seen: &Observation, running: &RunningPostgres, record: &SyncState, until: Lsn) -> Option<Reason> {
     let quorum = usize::try_from(record.quorum).unwrap_or(usize::MAX);
     let all = record.standbys.len().saturating_sub(quorum).max(1);
     let listed = match standby_names::read(&running.standby_names) {
-        Wait::For { names, count } => Some((names, count)),
+        RequiredAcks::For { names, count } => Some((names, count)),
         _ => None,
     };
     let wanted = core::iter::once((record.standbys.clone(), all)).chain(listed);
@@ -130,7 +130,7 @@ fn lacking(seen: &Observation, running: &Running, record: &SyncState, until: Lsn
 /// Returns the reason if fewer than `count` of `names` have the WAL up to `until`.
 fn short(
     seen: &Observation,
-    running: &Running,
+    running: &RunningPostgres,
     names: &BTreeSet<String>,
     count: usize,
     until: Lsn,

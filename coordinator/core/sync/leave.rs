@@ -5,7 +5,7 @@ use config::NodeName;
 use dcs::{Member, Moment};
 
 use crate::decision::Decision;
-use crate::memory::{Leaving, Memory};
+use crate::memory::{LeavingStandby, Memory};
 use crate::observation::Observation;
 use crate::reason::Reason;
 use crate::sync::candidate;
@@ -35,6 +35,6 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
         return None;
     }
     let mut memory = memory.clone();
-    memory.sync.leaving = Some(Leaving { since, wanted: seen.now });
+    memory.sync.leaving = Some(LeavingStandby { since, wanted: seen.now });
     Some(Decision::wait(seen, memory, Reason::AskRelease).wake_by(until))
 }

@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use crate::memory::{ActiveNames, Memory};
 use crate::observation::Observation;
-use crate::postgres::{Running, Sender};
+use crate::postgres::{RunningPostgres, WalSender};
 use crate::step::Step;
-use crate::sync::resolver::{Change, Situation, Voters, Wait};
+use crate::sync::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters};
 use crate::sync::{resolver, standby_names};
 use crate::tags::{forbids_leading, is_true, slot_name};
 
@@ -35,7 +35,7 @@ const STRANGER: Duration = Duration::from_millis(300);
 
 /// The steps to do now, and when to check again.
 #[derive(Debug, Default)]
-pub struct Upkeep {
+pub struct SyncSteps {
     /// Steps, in this order.
     pub steps: Vec<Step>,
     /// Latest time of the next check.
@@ -59,8 +59,8 @@ pub fn keep(
     memory: &mut Memory,
     view: &ClusterView,
     epoch: Epoch,
-    running: &Running,
-) -> Upkeep {
+    running: &RunningPostgres,
+) -> SyncSteps {
     let mut upkeep = advance(seen, memory, view, epoch, running);
     if mode(seen) != SynchronousMode::Off {
         let watch = seen.now + WATCH;
@@ -74,9 +74,9 @@ fn advance(
     memory: &mut Memory,
     view: &ClusterView,
     epoch: Epoch,
-    running: &Running,
-) -> Upkeep {
-    let mut upkeep = Upkeep::default();
+    running: &RunningPostgres,
+) -> SyncSteps {
+    let mut upkeep = SyncSteps::default();
     if behind(seen, view) {
         // Wait until the view shows this node's own last write.
         return upkeep;
@@ -107,7 +107,7 @@ fn advance(
     // Until the list is certain, no standby counts as confirmed.
     let unread = match &in_force.asked {
         Some((text, _)) => *text != in_force.text,
-        None => matches!(situation.wait, Wait::For { .. }),
+        None => matches!(situation.wait, RequiredAcks::For { .. }),
     };
     if unread {
         situation.settled = false;
@@ -116,7 +116,7 @@ fn advance(
     upkeep.blocked = situation.strict && situation.wanted.is_empty();
     let any = situation.any;
     let wanted = match resolver::next(&situation) {
-        Some(Change::Record(voters)) => {
+        Some(SyncChange::Record(voters)) => {
             let sync = SyncState {
                 leader: Some(seen.me.name.to_string()),
                 quorum: u32::try_from(voters.quorum).unwrap_or(u32::MAX),
@@ -127,9 +127,9 @@ fn advance(
             upkeep.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
             return upkeep;
         }
-        Some(Change::Names(wait)) => standby_names::text(&wait, any),
+        Some(SyncChange::Names(wait)) => standby_names::text(&wait, any),
         // The mode changed: write the same list in the syntax of the new mode.
-        None if situation.wait != Wait::Foreign => standby_names::text(&situation.wait, any),
+        None if situation.wait != RequiredAcks::Foreign => standby_names::text(&situation.wait, any),
         None => in_force.text.clone(),
     };
     if wanted != in_force.text || unread {
@@ -143,7 +143,7 @@ fn advance(
 }
 
 /// Sets the list, unless the same list was set a moment ago.
-fn set(seen: &Observation, memory: &mut Memory, upkeep: &mut Upkeep, wanted: String) {
+fn set(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncSteps, wanted: String) {
     let Some(noted) = &mut memory.sync.active_names else { return };
     let lately = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + AGAIN);
     if let Some((_, at)) = lately {
@@ -183,7 +183,7 @@ pub fn alone(seen: &Observation, guard: Option<Revision>, whole: Option<Timeline
 }
 
 /// Tracks the list that Postgres uses.
-fn notice(seen: &Observation, memory: &mut Memory, epoch: Epoch, running: &Running) -> ActiveNames {
+fn notice(seen: &Observation, memory: &mut Memory, epoch: Epoch, running: &RunningPostgres) -> ActiveNames {
     let known = memory.sync.active_names.take().filter(|known| known.epoch == epoch);
     let asked = known.as_ref().and_then(|known| known.asked.clone());
     let mut now = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| ActiveNames {
@@ -203,18 +203,18 @@ fn notice(seen: &Observation, memory: &mut Memory, epoch: Epoch, running: &Runni
 fn situation(
     seen: &Observation,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
     in_force: &ActiveNames,
     record: &Versioned<SyncState>,
-) -> Situation<String> {
+) -> SyncSituation<String> {
     let any = mode(seen) == SynchronousMode::Quorum;
     let spelled = |name: &String| spelled(view, name.as_str());
     let wait = match standby_names::read(&in_force.text) {
-        Wait::For { names, count } => Wait::of(names.iter().map(spelled).collect(), count),
+        RequiredAcks::For { names, count } => RequiredAcks::of(names.iter().map(spelled).collect(), count),
         other => other,
     };
     let present = match &wait {
-        Wait::For { names, .. } => names.clone(),
+        RequiredAcks::For { names, .. } => names.clone(),
         _ => BTreeSet::new(),
     };
     let (able, barred) = able(seen, view, running, &present);
@@ -227,10 +227,10 @@ fn situation(
     let count = seen.settings.synchronous_node_count.max(1);
     // In quorum mode, a member that can never lead may have WAL that no candidate has. Use it only
     // if too few others exist.
-    let chosen = |(place, able): &(usize, Able)| *place < count || (any && !able.never_leads());
+    let chosen = |(place, able): &(usize, EligibleStandby)| *place < count || (any && !able.never_leads());
     let wanted = able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
-    Situation {
-        voters: Voters {
+    SyncSituation {
+        voters: SyncVoters {
             quorum: usize::try_from(record.value.quorum).unwrap_or(usize::MAX),
             names: record.value.standbys.iter().map(spelled).collect(),
         },
@@ -254,7 +254,7 @@ fn spelled(view: &ClusterView, name: &str) -> String {
 
 /// A standby that can acknowledge commits.
 #[derive(Debug)]
-struct Able {
+struct EligibleStandby {
     name: String,
     flushed: Lsn,
     /// Position that commits wait for. It can stand still while WAL is still written to disk.
@@ -262,7 +262,7 @@ struct Able {
     rank: (bool, i64, bool),
 }
 
-impl Able {
+impl EligibleStandby {
     fn never_leads(&self) -> bool {
         self.rank.0
     }
@@ -274,9 +274,9 @@ impl Able {
 fn able(
     seen: &Observation,
     view: &ClusterView,
-    running: &Running,
+    running: &RunningPostgres,
     present: &BTreeSet<String>,
-) -> (Vec<Able>, BTreeSet<String>) {
+) -> (Vec<EligibleStandby>, BTreeSet<String>) {
     let (mut able, mut barred) = (Vec::new(), BTreeSet::new());
     for (name, member) in view.members.iter().filter(|(name, _)| **name != seen.me.name) {
         let name = name.to_string();
@@ -300,7 +300,7 @@ fn able(
             continue;
         };
         let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
-        able.push(Able { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
+        able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
     }
     if let Some(limit) = seen.settings.maximum_lag_on_syncnode {
         // A single standby is compared with the leader.
@@ -308,10 +308,10 @@ fn able(
             [_] => running.position,
             _ => able.iter().map(|able| able.awaited).max().unwrap_or_default(),
         };
-        let behind = |able: &Able| best.ahead_of(able.awaited) > limit;
+        let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
         // In strict mode a slow standby is better than none.
         let lacking = seen.settings.synchronous_mode_strict && able.iter().all(behind);
-        let lags = |able: &Able| !lacking && behind(able);
+        let lags = |able: &EligibleStandby| !lacking && behind(able);
         barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
         able.retain(|able| !lags(able));
     }
@@ -339,13 +339,13 @@ fn priority(tags: &BTreeMap<String, Value>) -> i64 {
 
 /// True if a WAL sender with a member's name really serves that member (F133): it uses the member's
 /// slot. Without slots, only the name can be checked.
-fn genuine(seen: &Observation, name: &str, sender: &Sender) -> bool {
+fn genuine(seen: &Observation, name: &str, sender: &WalSender) -> bool {
     !seen.settings.use_slots || sender.slot.as_deref() == Some(&*slot_name(name))
 }
 
 /// Returns the position up to which a streaming member has flushed WAL. `None` if it may be another
 /// server with that name.
-pub fn flushed(seen: &Observation, running: &Running, name: &str) -> Option<Lsn> {
+pub fn flushed(seen: &Observation, running: &RunningPostgres, name: &str) -> Option<Lsn> {
     let mut senders =
         running.senders.iter().filter(|sender| sender.is_for(name) && genuine(seen, name, sender));
     let (Some(sender), None) = (senders.next(), senders.next()) else { return None };
@@ -355,7 +355,12 @@ pub fn flushed(seen: &Observation, running: &Running, name: &str) -> Option<Lsn>
 /// Ends WAL senders for servers outside the cluster that use a member's name, because Postgres
 /// would count their acknowledgements. Works without the store. Waits a moment unless the real
 /// member is connected too.
-pub fn evict(seen: &Observation, memory: &mut Memory, view: &ClusterView, running: &Running) -> Option<Step> {
+pub fn evict(
+    seen: &Observation,
+    memory: &mut Memory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+) -> Option<Step> {
     if mode(seen) == SynchronousMode::Off {
         return None;
     }
@@ -363,7 +368,7 @@ pub fn evict(seen: &Observation, memory: &mut Memory, view: &ClusterView, runnin
     let found: BTreeMap<i32, bool> = others
         .flat_map(|name| {
             let of_name = running.senders.iter().filter(move |sender| sender.is_for(name.as_str()));
-            let (own, strange): (Vec<&Sender>, Vec<&Sender>) =
+            let (own, strange): (Vec<&WalSender>, Vec<&WalSender>) =
                 of_name.partition(|sender| genuine(seen, name.as_str(), sender));
             let beside = own.iter().any(|sender| sender.streaming);
             strange.into_iter().map(move |sender| (sender.pid, beside))

@@ -38,7 +38,7 @@ use alloc::collections::BTreeSet;
 
 /// The standbys that must acknowledge a commit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wait<N: Ord> {
+pub enum RequiredAcks<N: Ord> {
     /// No standby.
     Nobody,
     /// Any `count` of these standbys; `count` is at least 1.
@@ -54,7 +54,7 @@ pub enum Wait<N: Ord> {
     Foreign,
 }
 
-impl<N: Ord + Clone> Wait<N> {
+impl<N: Ord + Clone> RequiredAcks<N> {
     /// Returns a list that needs `count` of `names`, or no standby.
     #[must_use]
     pub fn of(names: BTreeSet<N>, count: usize) -> Self {
@@ -83,14 +83,14 @@ impl<N: Ord + Clone> Wait<N> {
 
 /// The sync record in the store: the members that may lead next, besides the leader.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Voters<N: Ord> {
+pub struct SyncVoters<N: Ord> {
     /// Number of other members, including the leader, that a candidate must compare itself with.
     pub quorum: usize,
     /// The members that may lead.
     pub names: BTreeSet<N>,
 }
 
-impl<N: Ord + Clone> Voters<N> {
+impl<N: Ord + Clone> SyncVoters<N> {
     /// Only the leader may lead.
     #[must_use]
     pub fn nobody() -> Self {
@@ -99,7 +99,7 @@ impl<N: Ord + Clone> Voters<N> {
 
     /// True if each member that may lead by this record has every commit acknowledged under `wait`.
     #[must_use]
-    pub fn covers(&self, wait: &Wait<N>) -> bool {
+    pub fn covers(&self, wait: &RequiredAcks<N>) -> bool {
         self.names.is_empty() || self.quorum + wait.holders(&self.names) >= self.names.len()
     }
 
@@ -112,11 +112,11 @@ impl<N: Ord + Clone> Voters<N> {
 
 /// The present state of a leader.
 #[derive(Debug, Clone)]
-pub struct Situation<N: Ord> {
+pub struct SyncSituation<N: Ord> {
     /// The sync record in the store, written by this leader.
-    pub voters: Voters<N>,
+    pub voters: SyncVoters<N>,
     /// The list that Postgres uses.
-    pub wait: Wait<N>,
+    pub wait: RequiredAcks<N>,
     /// True if every Postgres process uses that list.
     pub settled: bool,
     /// Standbys that have flushed all WAL written before that.
@@ -136,69 +136,69 @@ pub struct Situation<N: Ord> {
 
 /// One change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change<N: Ord> {
+pub enum SyncChange<N: Ord> {
     /// Write this sync record to the store.
-    Record(Voters<N>),
+    Record(SyncVoters<N>),
     /// Set this list in Postgres.
-    Names(Wait<N>),
+    Names(RequiredAcks<N>),
 }
 
 /// Returns the next change, if one is needed now.
 #[must_use]
-pub fn next<N: Ord + Clone>(now: &Situation<N>) -> Option<Change<N>> {
+pub fn next<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncChange<N>> {
     let target = target(now);
     if !now.voters.covers(&now.wait) {
         // Another process has changed the list (F132). From now on only the leader certainly has
         // all commits.
-        return Some(Change::Record(Voters::nobody()));
+        return Some(SyncChange::Record(SyncVoters::nobody()));
     }
     if now.wait == target {
-        return grow(now).map(Change::Record);
+        return grow(now).map(SyncChange::Record);
     }
     if now.voters.covers(&target) {
-        return Some(Change::Names(target));
+        return Some(SyncChange::Names(target));
     }
-    Some(Change::Record(widened(now, &target).unwrap_or_else(|| narrowed(now, &target))))
+    Some(SyncChange::Record(widened(now, &target).unwrap_or_else(|| narrowed(now, &target))))
 }
 
 /// Returns the list that Postgres should use in the end.
-fn target<N: Ord + Clone>(now: &Situation<N>) -> Wait<N> {
+fn target<N: Ord + Clone>(now: &SyncSituation<N>) -> RequiredAcks<N> {
     if !now.wanted.is_empty() {
         let count = if now.any { now.count } else { now.wanted.len() };
-        return Wait::of(now.wanted.clone(), count.max(1));
+        return RequiredAcks::of(now.wanted.clone(), count.max(1));
     }
     match &now.wait {
-        _ if !now.strict => Wait::Nobody,
+        _ if !now.strict => RequiredAcks::Nobody,
         // No standby is connected. Those that acknowledged last have every commit, so keep them in
         // the list.
-        Wait::For { names, .. } if names.is_disjoint(&now.barred) => now.wait.clone(),
-        _ => Wait::Forever,
+        RequiredAcks::For { names, .. } if names.is_disjoint(&now.barred) => now.wait.clone(),
+        _ => RequiredAcks::Forever,
     }
 }
 
 /// Returns a record of all old and all wanted members, if it allows the list to change and at least
 /// one member can lead.
-fn widened<N: Ord + Clone>(now: &Situation<N>, target: &Wait<N>) -> Option<Voters<N>> {
+fn widened<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> Option<SyncVoters<N>> {
     if !now.any || now.voters.names.is_empty() {
         return None;
     }
     let names: BTreeSet<N> = now.voters.names.union(&now.wanted).cloned().collect();
     let holders = certain(now, &names).min(target.holders(&names));
-    let voters = Voters { quorum: names.len().saturating_sub(holders), names };
+    let voters = SyncVoters { quorum: names.len().saturating_sub(holders), names };
     (holders > 0 && voters != now.voters).then_some(voters)
 }
 
 /// Returns a record of only the members that stay, so that the list can change. It is always safe
 /// to allow fewer members to lead.
-fn narrowed<N: Ord + Clone>(now: &Situation<N>, target: &Wait<N>) -> Voters<N> {
+fn narrowed<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> SyncVoters<N> {
     let stay = target.names();
     let names: BTreeSet<N> = now.voters.names.intersection(&stay).cloned().collect();
     let quorum = now.voters.quorum.max(names.len().saturating_sub(target.holders(&names)));
-    if quorum < names.len() { Voters { quorum, names } } else { Voters::nobody() }
+    if quorum < names.len() { SyncVoters { quorum, names } } else { SyncVoters::nobody() }
 }
 
 /// Minimum number of `names` that have every acknowledged commit, including future ones.
-fn certain<N: Ord + Clone>(now: &Situation<N>, names: &BTreeSet<N>) -> usize {
+fn certain<N: Ord + Clone>(now: &SyncSituation<N>, names: &BTreeSet<N>) -> usize {
     let old = now.voters.certain(names);
     if !now.settled {
         return old;
@@ -207,17 +207,17 @@ fn certain<N: Ord + Clone>(now: &Situation<N>, names: &BTreeSet<N>) -> usize {
 }
 
 /// The list has its final value. Extends the record to the members that certainly have all commits.
-fn grow<N: Ord + Clone>(now: &Situation<N>) -> Option<Voters<N>> {
+fn grow<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncVoters<N>> {
     if now.wanted.is_empty() || !now.settled {
         return None;
     }
     let voters = if now.any {
         let holders = certain(now, &now.wanted);
-        Voters { quorum: now.wanted.len().saturating_sub(holders), names: now.wanted.clone() }
+        SyncVoters { quorum: now.wanted.len().saturating_sub(holders), names: now.wanted.clone() }
     } else {
         let trusted = if now.voters.quorum == 0 { now.voters.names.clone() } else { BTreeSet::new() };
         let holds = |name: &&N| now.confirmed.contains(*name) || trusted.contains(*name);
-        Voters { quorum: 0, names: now.wanted.iter().filter(holds).cloned().collect() }
+        SyncVoters { quorum: 0, names: now.wanted.iter().filter(holds).cloned().collect() }
     };
     // Do not write a record that allows no standby to lead. Wait until one qualifies.
     let usable = !voters.names.is_empty() && voters.quorum < voters.names.len();

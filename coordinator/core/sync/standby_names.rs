@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use config::{ClusterConfig, SynchronousMode};
 use dcs::SyncState;
 
-use crate::sync::resolver::Wait;
+use crate::sync::resolver::RequiredAcks;
 
 /// Placeholder for a standby that cannot exist, because members may not use this name. Commits wait
 /// for it if no standby may acknowledge them.
@@ -30,7 +30,7 @@ pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
     match (settings.synchronous_mode, &settings.standby_cluster) {
         (SynchronousMode::Off, _) | (_, Some(_)) => None,
         (mode, None) if settings.synchronous_mode_strict => {
-            Some(text(&Wait::Forever, mode == SynchronousMode::Quorum))
+            Some(text(&RequiredAcks::Forever, mode == SynchronousMode::Quorum))
         }
         _ => Some(String::new()),
     }
@@ -42,65 +42,65 @@ pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
 #[must_use]
 pub fn of_record(settings: &ClusterConfig, record: &SyncState) -> Option<String> {
     of_standby(settings).filter(String::is_empty)?;
-    let all = Wait::of(record.standbys.clone(), record.standbys.len());
-    (all != Wait::Nobody).then(|| text(&all, settings.synchronous_mode == SynchronousMode::Quorum))
+    let all = RequiredAcks::of(record.standbys.clone(), record.standbys.len());
+    (all != RequiredAcks::Nobody).then(|| text(&all, settings.synchronous_mode == SynchronousMode::Quorum))
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`.
 #[must_use]
-pub fn text(wait: &Wait<String>, any: bool) -> String {
+pub fn text(wait: &RequiredAcks<String>, any: bool) -> String {
     let listed =
         |names: &BTreeSet<String>| names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(",");
     match wait {
-        Wait::Nobody | Wait::Foreign => String::new(),
-        Wait::Forever if any => format!("ANY 1 ({PLACEHOLDER})"),
-        Wait::Forever => PLACEHOLDER.to_string(),
-        Wait::For { names, count } if any => format!("ANY {count} ({})", listed(names)),
-        Wait::For { names, count: 1 } if names.len() == 1 => listed(names),
-        Wait::For { names, count } => format!("{count} ({})", listed(names)),
+        RequiredAcks::Nobody | RequiredAcks::Foreign => String::new(),
+        RequiredAcks::Forever if any => format!("ANY 1 ({PLACEHOLDER})"),
+        RequiredAcks::Forever => PLACEHOLDER.to_string(),
+        RequiredAcks::For { names, count } if any => format!("ANY {count} ({})", listed(names)),
+        RequiredAcks::For { names, count: 1 } if names.len() == 1 => listed(names),
+        RequiredAcks::For { names, count } => format!("{count} ({})", listed(names)),
     }
 }
 
-/// Parses the setting. Returns [`Wait::Foreign`] for a value with `*`, and for a priority list in
+/// Parses the setting. Returns [`RequiredAcks::Foreign`] for a value with `*`, and for a priority list in
 /// which some standbys need not acknowledge.
 #[must_use]
-pub fn read(text: &str) -> Wait<String> {
+pub fn read(text: &str) -> RequiredAcks<String> {
     let text = text.trim();
     if text.is_empty() {
-        return Wait::Nobody;
+        return RequiredAcks::Nobody;
     }
-    parse(text).unwrap_or(Wait::Foreign)
+    parse(text).unwrap_or(RequiredAcks::Foreign)
 }
 
-fn parse(text: &str) -> Option<Wait<String>> {
+fn parse(text: &str) -> Option<RequiredAcks<String>> {
     let mut words = words(text)?.into_iter().peekable();
     let mut any = false;
     let mut count = None;
-    if let Some(Word::Bare(first)) = words.peek() {
+    if let Some(NamesToken::Bare(first)) = words.peek() {
         let (is_any, is_first) = (first.eq_ignore_ascii_case("any"), first.eq_ignore_ascii_case("first"));
         if is_any || is_first {
             any = is_any;
             words.next();
         }
     }
-    if let Some(Word::Bare(number)) = words.peek()
+    if let Some(NamesToken::Bare(number)) = words.peek()
         && let Ok(number) = number.parse::<usize>()
     {
         count = Some(number);
         words.next();
-        (words.next()? == Word::Open).then_some(())?;
+        (words.next()? == NamesToken::Open).then_some(())?;
     }
     let mut names = BTreeSet::new();
     loop {
         match words.next()? {
-            Word::Bare(name) if name == "*" => return None,
+            NamesToken::Bare(name) if name == "*" => return None,
             // Names are compared without regard to case.
-            Word::Bare(name) | Word::Quoted(name) => names.insert(name).then_some(())?,
+            NamesToken::Bare(name) | NamesToken::Quoted(name) => names.insert(name).then_some(())?,
             _ => return None,
         }
         match words.next() {
-            Some(Word::Comma) => {}
-            Some(Word::Close) if count.is_some() => break,
+            Some(NamesToken::Comma) => {}
+            Some(NamesToken::Close) if count.is_some() => break,
             None if count.is_none() => break,
             _ => return None,
         }
@@ -108,15 +108,15 @@ fn parse(text: &str) -> Option<Wait<String>> {
     words.next().is_none().then_some(())?;
     let count = count.unwrap_or(1);
     if names.iter().any(|name| name == PLACEHOLDER) {
-        return (names.len() == 1).then_some(Wait::Forever);
+        return (names.len() == 1).then_some(RequiredAcks::Forever);
     }
     // In a priority list, only the first connected standbys acknowledge, and their order is not
     // known here.
-    ((any && count <= names.len()) || count == names.len()).then_some(Wait::For { names, count })
+    ((any && count <= names.len()) || count == names.len()).then_some(RequiredAcks::For { names, count })
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Word {
+enum NamesToken {
     Bare(String),
     Quoted(String),
     Comma,
@@ -124,15 +124,15 @@ enum Word {
     Close,
 }
 
-fn words(text: &str) -> Option<Vec<Word>> {
+fn words(text: &str) -> Option<Vec<NamesToken>> {
     let mut words = Vec::new();
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {
         match c {
             c if c.is_ascii_whitespace() => {}
-            ',' => words.push(Word::Comma),
-            '(' => words.push(Word::Open),
-            ')' => words.push(Word::Close),
+            ',' => words.push(NamesToken::Comma),
+            '(' => words.push(NamesToken::Open),
+            ')' => words.push(NamesToken::Close),
             '"' => {
                 let mut name = String::new();
                 loop {
@@ -142,14 +142,14 @@ fn words(text: &str) -> Option<Vec<Word>> {
                         other => name.push(other),
                     }
                 }
-                words.push(Word::Quoted(name));
+                words.push(NamesToken::Quoted(name));
             }
             first => {
                 let mut name = String::from(first);
                 while let Some(next) = rest.next_if(|c| !c.is_ascii_whitespace() && !",()\"".contains(*c)) {
                     name.push(next);
                 }
-                words.push(Word::Bare(name));
+                words.push(NamesToken::Bare(name));
             }
         }
     }
@@ -160,8 +160,8 @@ fn words(text: &str) -> Option<Vec<Word>> {
 mod tests {
     use super::*;
 
-    fn of(names: &[&str], count: usize) -> Wait<String> {
-        Wait::of(names.iter().map(ToString::to_string).collect(), count)
+    fn of(names: &[&str], count: usize) -> RequiredAcks<String> {
+        RequiredAcks::of(names.iter().map(ToString::to_string).collect(), count)
     }
 
     #[test]
@@ -172,8 +172,8 @@ mod tests {
         assert_eq!(text(&of(&["n1"], 1), true), "ANY 1 (n1)");
         assert_eq!(text(&of(&["node-1", "First"], 2), false), "2 (\"First\",\"node-1\")");
         assert_eq!(text(&of(&["1a", "a\"b"], 2), false), "2 (\"1a\",\"a\"\"b\")");
-        assert_eq!(text(&Wait::Nobody, true), "");
-        assert_eq!(text(&Wait::Forever, true), "ANY 1 (__patroni_strict_sync_replica_placeholder__)");
+        assert_eq!(text(&RequiredAcks::Nobody, true), "");
+        assert_eq!(text(&RequiredAcks::Forever, true), "ANY 1 (__patroni_strict_sync_replica_placeholder__)");
     }
 
     #[test]
@@ -190,22 +190,26 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_back() {
-        let lists =
-            [of(&["n1"], 1), of(&["a b", "x\"y", "any", "*"], 4), of(&["n-1", "n2"], 2), Wait::Forever];
+        let lists = [
+            of(&["n1"], 1),
+            of(&["a b", "x\"y", "any", "*"], 4),
+            of(&["n-1", "n2"], 2),
+            RequiredAcks::Forever,
+        ];
         for wait in lists {
             assert_eq!(read(&text(&wait, false)), wait);
             assert_eq!(read(&text(&wait, true)), wait);
         }
         assert_eq!(read(&text(&of(&["n1", "n2", "n3"], 2), true)), of(&["n1", "n2", "n3"], 2));
-        assert_eq!(read(" "), Wait::Nobody);
+        assert_eq!(read(" "), RequiredAcks::Nobody);
         assert_eq!(read("FIRST 2 (n1, n2)"), of(&["n1", "n2"], 2));
     }
 
     #[test]
-    fn what_promises_something_else_promises_nothing() {
+    fn a_foreign_value_guarantees_nothing() {
         for foreign in ["*", "ANY 1 (*)", "n1, n2", "FIRST 1 (n1, n2)", "2 (n1", "n1,", "ANY 3 (a,b)", "(a)"]
         {
-            assert_eq!(read(foreign), Wait::Foreign, "{foreign}");
+            assert_eq!(read(foreign), RequiredAcks::Foreign, "{foreign}");
         }
     }
 }

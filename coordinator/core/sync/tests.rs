@@ -6,27 +6,27 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::resolver::{Change, Situation, Voters, Wait, next};
+use super::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters, next};
 
-type Names = BTreeSet<u8>;
+type NameSet = BTreeSet<u8>;
 
 /// A compact `synchronous_standby_names`: a mask of names, their count, and if it blocks all
 /// commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct List(u8, u8, bool);
+struct CompactList(u8, u8, bool);
 
 /// An unused entry.
-const NONE: List = List(0, u8::MAX, false);
+const NONE: CompactList = CompactList(0, u8::MAX, false);
 
 /// A leader and its standbys. The leader has every commit; the WAL of a standby is a prefix of the
 /// leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct State {
+struct ModelState {
     voters: u8,
     quorum: u8,
-    list: List,
+    list: CompactList,
     /// Older lists that some Postgres process may still use.
-    before: [List; 2],
+    before: [CompactList; 2],
     /// The daemon knows that no process uses an older list.
     settled: bool,
     confirmed: u8,
@@ -37,24 +37,24 @@ struct State {
 }
 
 /// The part of a state that the resolver sees.
-type Seen = (u8, u8, List, bool, u8);
+type VisibleState = (u8, u8, CompactList, bool, u8);
 
 /// The target at one step.
 #[derive(Debug, Clone)]
-struct Wish {
+struct ModelTarget {
     wanted: u8,
     count: usize,
     any: bool,
     strict: bool,
 }
 
-type Rule = fn(&Situation<u8>) -> Option<Change<u8>>;
+type ResolverFn = fn(&SyncSituation<u8>) -> Option<SyncChange<u8>>;
 
-fn names(mask: u8) -> Names {
+fn names(mask: u8) -> NameSet {
     (0..8).filter(|name| mask & (1 << name) != 0).collect()
 }
 
-fn mask(names: &Names) -> u8 {
+fn mask(names: &NameSet) -> u8 {
     names.iter().map(|name| 1 << name).sum()
 }
 
@@ -62,38 +62,38 @@ fn small(number: usize) -> u8 {
     u8::try_from(number).unwrap()
 }
 
-fn list(wait: &Wait<u8>) -> List {
+fn list(wait: &RequiredAcks<u8>) -> CompactList {
     match wait {
-        Wait::Nobody | Wait::Foreign => List(0, 0, false),
-        Wait::For { names, count } => List(mask(names), small(*count), false),
-        Wait::Forever => List(0, 0, true),
+        RequiredAcks::Nobody | RequiredAcks::Foreign => CompactList(0, 0, false),
+        RequiredAcks::For { names, count } => CompactList(mask(names), small(*count), false),
+        RequiredAcks::Forever => CompactList(0, 0, true),
     }
 }
 
-fn wait(list: List) -> Wait<u8> {
-    if list.2 { Wait::Forever } else { Wait::of(names(list.0), usize::from(list.1)) }
+fn wait(list: CompactList) -> RequiredAcks<u8> {
+    if list.2 { RequiredAcks::Forever } else { RequiredAcks::of(names(list.0), usize::from(list.1)) }
 }
 
-fn situation(seen: Seen, wish: &Wish) -> Situation<u8> {
-    Situation {
-        voters: Voters { quorum: usize::from(seen.1), names: names(seen.0) },
+fn situation(seen: VisibleState, wish: &ModelTarget) -> SyncSituation<u8> {
+    SyncSituation {
+        voters: SyncVoters { quorum: usize::from(seen.1), names: names(seen.0) },
         wait: wait(seen.2),
         settled: seen.3,
         confirmed: names(seen.4),
         wanted: names(wish.wanted),
         count: wish.count,
-        barred: Names::new(),
+        barred: NameSet::new(),
         any: wish.any,
         strict: wish.strict,
     }
 }
 
-impl State {
+impl ModelState {
     fn new() -> Self {
         Self {
             voters: 0,
             quorum: 0,
-            list: List(0, 0, false),
+            list: CompactList(0, 0, false),
             before: [NONE; 2],
             settled: false,
             confirmed: 0,
@@ -102,19 +102,20 @@ impl State {
         }
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> VisibleState {
         (self.voters, self.quorum, self.list, self.settled, self.confirmed)
     }
 
     /// Returns `None` if more old lists than fit would be in use.
-    fn changed(&self, change: &Change<u8>) -> Option<Self> {
+    fn changed(&self, change: &SyncChange<u8>) -> Option<Self> {
         match change {
-            Change::Record(voters) => {
+            SyncChange::Record(voters) => {
                 Some(Self { voters: mask(&voters.names), quorum: small(voters.quorum), ..*self })
             }
-            Change::Names(to) => {
+            SyncChange::Names(to) => {
                 let to = list(to);
-                let mut before: BTreeSet<List> = self.before.iter().copied().chain([self.list]).collect();
+                let mut before: BTreeSet<CompactList> =
+                    self.before.iter().copied().chain([self.list]).collect();
                 before.remove(&to);
                 before.remove(&NONE);
                 let mut listed = before.into_iter();
@@ -150,14 +151,14 @@ impl State {
     }
 }
 
-fn wishes(standbys: u8, counts: &[usize]) -> Vec<Wish> {
+fn wishes(standbys: u8, counts: &[usize]) -> Vec<ModelTarget> {
     let mut found = Vec::new();
     for wanted in 0..1_u8 << standbys {
         for (any, strict) in [(false, false), (false, true), (true, false), (true, true)] {
             for count in counts.iter().copied() {
                 // Outside quorum mode, every wanted standby counts.
                 if any || wanted.count_ones() as usize <= count {
-                    found.push(Wish { wanted, count, any, strict });
+                    found.push(ModelTarget { wanted, count, any, strict });
                 }
             }
         }
@@ -166,11 +167,11 @@ fn wishes(standbys: u8, counts: &[usize]) -> Vec<Wish> {
 }
 
 /// Visits every reachable state. Returns the first unsafe one and how it was reached.
-fn explore(standbys: u8, counts: &[usize], rule: Rule) -> Result<BTreeSet<State>, String> {
+fn explore(standbys: u8, counts: &[usize], rule: ResolverFn) -> Result<BTreeSet<ModelState>, String> {
     let wishes = wishes(standbys, counts);
-    let mut known: BTreeMap<Seen, Vec<Change<u8>>> = BTreeMap::new();
-    let mut from: BTreeMap<State, Option<State>> = BTreeMap::from([(State::new(), None)]);
-    let mut open = Vec::from([State::new()]);
+    let mut known: BTreeMap<VisibleState, Vec<SyncChange<u8>>> = BTreeMap::new();
+    let mut from: BTreeMap<ModelState, Option<ModelState>> = BTreeMap::from([(ModelState::new(), None)]);
+    let mut open = Vec::from([ModelState::new()]);
     while let Some(state) = open.pop() {
         let changes = known.entry(state.seen()).or_insert_with(|| {
             let mut changes: Vec<_> =
@@ -178,11 +179,11 @@ fn explore(standbys: u8, counts: &[usize], rule: Rule) -> Result<BTreeSet<State>
             changes.dedup();
             changes
         });
-        let mut after: Vec<State> = changes.iter().filter_map(|change| state.changed(change)).collect();
+        let mut after: Vec<ModelState> = changes.iter().filter_map(|change| state.changed(change)).collect();
         after.extend(state.acknowledged());
         if state.settled {
             // The daemon restarts and knows only the stored values.
-            after.push(State { settled: false, confirmed: 0, ..state });
+            after.push(ModelState { settled: false, confirmed: 0, ..state });
             let open = (0..standbys).filter(|name| state.confirmed & (1 << name) == 0);
             after.extend(open.map(|name| state.confirm(name)));
         } else {
@@ -203,13 +204,13 @@ fn explore(standbys: u8, counts: &[usize], rule: Rule) -> Result<BTreeSet<State>
 
 /// Checks that the target is reached in a few changes once all standbys are confirmed and all
 /// processes use the same list.
-fn converges(seen: Seen, wish: &Wish) -> Result<usize, String> {
+fn converges(seen: VisibleState, wish: &ModelTarget) -> Result<usize, String> {
     let mut now = situation(seen, wish);
     let mut changes = 0;
     while changes < 12 {
         match next(&now) {
-            Some(Change::Record(voters)) => (now.voters, changes) = (voters, changes + 1),
-            Some(Change::Names(wait)) => {
+            Some(SyncChange::Record(voters)) => (now.voters, changes) = (voters, changes + 1),
+            Some(SyncChange::Names(wait)) => {
                 (now.wait, now.settled, changes) = (wait, false, changes + 1);
                 now.confirmed.clear();
             }
@@ -220,18 +221,19 @@ fn converges(seen: Seen, wish: &Wish) -> Result<usize, String> {
     let count = if wish.any { wish.count.min(now.wanted.len()) } else { now.wanted.len() };
     let fulfilled = now.voters.names == now.wanted
         && now.voters.quorum == now.wanted.len() - count
-        && now.wait == Wait::of(now.wanted.clone(), count);
-    let blocked = wish.wanted == 0 && wish.strict && !matches!(now.wait, Wait::Nobody | Wait::Foreign);
+        && now.wait == RequiredAcks::of(now.wanted.clone(), count);
+    let blocked =
+        wish.wanted == 0 && wish.strict && !matches!(now.wait, RequiredAcks::Nobody | RequiredAcks::Foreign);
     (changes < 12 && (fulfilled || blocked))
         .then_some(changes)
         .ok_or_else(|| alloc::format!("{seen:?}\n{wish:?}\nends as {now:#?} after {changes} changes"))
 }
 
 #[test]
-fn whoever_may_lead_has_every_commit_and_every_wish_comes_true() {
+fn every_candidate_has_all_commits_and_every_target_is_reached() {
     for (standbys, counts) in [(1, &[1][..]), (2, &[1, 2]), (3, &[1, 2])] {
         let states = explore(standbys, counts, next).unwrap_or_else(|why| panic!("{why}"));
-        let views: BTreeSet<Seen> = states.iter().map(State::seen).collect();
+        let views: BTreeSet<VisibleState> = states.iter().map(ModelState::seen).collect();
         let wishes = wishes(standbys, &[1, 2, 3]);
         for seen in &views {
             for wish in &wishes {
@@ -244,7 +246,7 @@ fn whoever_may_lead_has_every_commit_and_every_wish_comes_true() {
 }
 
 #[test]
-fn with_five_names_too() {
+fn the_resolver_is_safe_with_five_members() {
     // Five members are tested with a fixed count; a count that changes is tested with four.
     for count in 1..=4 {
         let states = explore(4, &[count], next).unwrap_or_else(|why| panic!("{why}"));
@@ -253,30 +255,30 @@ fn with_five_names_too() {
 }
 
 #[test]
-fn the_walk_notices_what_is_done_in_the_wrong_order() {
-    let faults: [(&str, Rule); 5] = [
+fn the_search_finds_changes_in_the_wrong_order() {
+    let faults: [(&str, ResolverFn); 5] = [
         ("names before the record", |now| match next(now) {
-            Some(Change::Record(voters)) if voters.names.len() < now.voters.names.len() => {
-                let wanted = Wait::of(now.wanted.clone(), now.wanted.len());
-                (wanted != now.wait).then_some(Change::Names(wanted))
+            Some(SyncChange::Record(voters)) if voters.names.len() < now.voters.names.len() => {
+                let wanted = RequiredAcks::of(now.wanted.clone(), now.wanted.len());
+                (wanted != now.wait).then_some(SyncChange::Names(wanted))
             }
             other => other,
         }),
         ("the record before the names", |now| match next(now) {
-            Some(Change::Names(_)) if !now.wanted.is_empty() && !now.any => {
-                Some(Change::Record(Voters { quorum: 0, names: now.wanted.clone() }))
+            Some(SyncChange::Names(_)) if !now.wanted.is_empty() && !now.any => {
+                Some(SyncChange::Record(SyncVoters { quorum: 0, names: now.wanted.clone() }))
             }
             other => other,
         }),
         ("a list counts before it is in force", |now| {
-            next(&Situation { settled: true, confirmed: now.wanted.clone(), ..now.clone() })
+            next(&SyncSituation { settled: true, confirmed: now.wanted.clone(), ..now.clone() })
         }),
         ("nobody has to be confirmed", |now| {
-            next(&Situation { confirmed: now.wanted.clone(), ..now.clone() })
+            next(&SyncSituation { confirmed: now.wanted.clone(), ..now.clone() })
         }),
         ("a quorum that is one too small", |now| match next(now) {
-            Some(Change::Record(voters)) if voters.quorum > 0 => {
-                Some(Change::Record(Voters { quorum: voters.quorum - 1, ..voters }))
+            Some(SyncChange::Record(voters)) if voters.quorum > 0 => {
+                Some(SyncChange::Record(SyncVoters { quorum: voters.quorum - 1, ..voters }))
             }
             other => other,
         }),
@@ -287,42 +289,42 @@ fn the_walk_notices_what_is_done_in_the_wrong_order() {
 }
 
 #[test]
-fn a_list_that_somebody_else_wrote_makes_nobody_certain() {
-    let names = Names::from([1]);
-    let now = Situation {
-        voters: Voters { quorum: 0, names: names.clone() },
-        wait: Wait::Foreign,
+fn a_foreign_standby_list_confirms_no_standby() {
+    let names = NameSet::from([1]);
+    let now = SyncSituation {
+        voters: SyncVoters { quorum: 0, names: names.clone() },
+        wait: RequiredAcks::Foreign,
         settled: true,
         confirmed: names.clone(),
         wanted: names,
         count: 1,
-        barred: Names::new(),
+        barred: NameSet::new(),
         any: false,
         strict: false,
     };
-    assert_eq!(next(&now), Some(Change::Record(Voters::nobody())));
+    assert_eq!(next(&now), Some(SyncChange::Record(SyncVoters::nobody())));
 }
 
 #[test]
-fn who_acknowledged_last_stays_the_one_who_may_lead_while_strict_commits_wait() {
-    let names = Names::from([1]);
-    let gone = Situation {
-        voters: Voters { quorum: 0, names: names.clone() },
-        wait: Wait::of(names.clone(), 1),
+fn the_last_synchronous_standby_stays_a_candidate_in_strict_mode() {
+    let names = NameSet::from([1]);
+    let gone = SyncSituation {
+        voters: SyncVoters { quorum: 0, names: names.clone() },
+        wait: RequiredAcks::of(names.clone(), 1),
         settled: true,
-        confirmed: Names::new(),
-        wanted: Names::new(),
+        confirmed: NameSet::new(),
+        wanted: NameSet::new(),
         count: 1,
-        barred: Names::new(),
+        barred: NameSet::new(),
         any: false,
         strict: true,
     };
     assert_eq!(next(&gone), None);
-    let barred = Situation { barred: names, ..gone };
-    assert_eq!(next(&barred), Some(Change::Names(Wait::Forever)));
+    let barred = SyncSituation { barred: names, ..gone };
+    assert_eq!(next(&barred), Some(SyncChange::Names(RequiredAcks::Forever)));
     // Outside strict mode commits continue, and then only the leader certainly has them.
-    let lenient = Situation { strict: false, ..barred };
-    assert_eq!(next(&lenient), Some(Change::Record(Voters::nobody())));
-    let after = Situation { voters: Voters::nobody(), ..lenient };
-    assert_eq!(next(&after), Some(Change::Names(Wait::Nobody)));
+    let lenient = SyncSituation { strict: false, ..barred };
+    assert_eq!(next(&lenient), Some(SyncChange::Record(SyncVoters::nobody())));
+    let after = SyncSituation { voters: SyncVoters::nobody(), ..lenient };
+    assert_eq!(next(&after), Some(SyncChange::Names(RequiredAcks::Nobody)));
 }

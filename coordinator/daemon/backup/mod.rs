@@ -9,19 +9,19 @@ mod restored_copy;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::backups::{Backups, Running, Verified};
-use config::Backup;
+use api::backups::{BackupCatalog, BackupVerification, RunningBackupWork};
+use config::BackupConfig;
 use dcs::Moment;
 use jiff::{Timestamp, ZonedDateTime};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 use crate::log::retries::Retries;
 use crate::settings::Settings;
 use pgbackrest::PgBackRest;
 use repository::{Repositories, WrongRepository};
-use restored_copy::HandOver;
+use restored_copy::CopyStopped;
 
 /// Time until the next look, if Postgres cannot be backed up yet.
 const SOON: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ const REPOSITORY: &str = "use the repository of the backups";
 
 /// Something to do with the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub enum BackupWork {
     /// Make a full backup.
     Full,
     /// Make an incremental backup.
@@ -47,7 +47,7 @@ pub enum Work {
     Check,
 }
 
-impl Work {
+impl BackupWork {
     /// Reads the name that the REST API uses.
     pub fn read(name: &str) -> Option<Self> {
         [Self::Full, Self::Incremental, Self::Verify, Self::Check]
@@ -70,12 +70,12 @@ impl Work {
 pub struct BackupWorker {
     /// It returns when the schedule must be looked at again.
     working: JoinSet<Duration>,
-    requested: Option<Work>,
+    requested: Option<BackupWork>,
     due: Moment,
-    state: watch::Sender<Arc<Backups>>,
+    state: watch::Sender<Arc<BackupCatalog>>,
     /// The copy of an earlier state. It is removed when its sender is dropped.
     copy: JoinSet<()>,
-    copy_ends: Option<oneshot::Sender<HandOver>>,
+    copy_ends: Option<oneshot::Sender<CopyStopped>>,
     /// True after the look for a copy that an earlier daemon has left.
     has_looked: bool,
 }
@@ -97,7 +97,7 @@ impl Default for BackupWorker {
 
 impl BackupWorker {
     /// Returns the catalogue and what runs now.
-    pub fn state(&self) -> Arc<Backups> {
+    pub fn state(&self) -> Arc<BackupCatalog> {
         self.state.borrow().clone()
     }
 
@@ -105,13 +105,13 @@ impl BackupWorker {
     ///
     /// # Errors
     /// If other work runs.
-    pub fn request(&mut self, work: Work) -> Result<(), String> {
+    pub fn request(&mut self, work: BackupWork) -> Result<(), String> {
         if let Some(running) = &self.state.borrow().running {
             return Err(format!("{} runs already: wait for its end", running.what));
         }
         // It only reads the catalogue, or waits after an error.
         self.working.abort_all();
-        let running = Running { what: work.name().to_owned(), since: now(), percent: None };
+        let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
         change(&self.state, |state| state.running = Some(running));
         (self.requested, self.due) = (Some(work), Moment::now());
         Ok(())
@@ -124,7 +124,7 @@ impl BackupWorker {
     pub fn restore_copy(
         &mut self,
         settings: Arc<Settings>,
-        backup: Backup,
+        backup: BackupConfig,
         target: String,
     ) -> Result<(), String> {
         while self.copy.try_join_next().is_some() {}
@@ -193,7 +193,7 @@ impl BackupWorker {
     }
 
     /// Begins what is due. Ends it if this node stops being the leader.
-    pub fn begin(&mut self, context: Context, retries: &Retries) {
+    pub fn begin(&mut self, context: JobContext, retries: &Retries) {
         self.due = Moment::now() + PAUSE;
         if !self.has_looked {
             self.has_looked = true;
@@ -201,14 +201,14 @@ impl BackupWorker {
         }
         let Some(backup) = context.settings.postgres.backup.clone() else {
             let copy = self.state.borrow().copy.clone();
-            self.state.send_replace(Arc::new(Backups { copy, ..Backups::default() }));
+            self.state.send_replace(Arc::new(BackupCatalog { copy, ..BackupCatalog::default() }));
             succeeded(retries);
             return;
         };
         if context.lease.state.borrow().leading().is_none() {
             self.requested = None;
             let copy = self.state.borrow().copy.clone();
-            self.state.send_replace(Arc::new(Backups { copy, ..Backups::default() }));
+            self.state.send_replace(Arc::new(BackupCatalog { copy, ..BackupCatalog::default() }));
             // A replica fetches WAL from the archive. It may become the leader at any time.
             let retries = retries.clone();
             self.working.spawn(async move {
@@ -276,7 +276,7 @@ fn succeeded(retries: &Retries) {
     retries.succeeded(REPOSITORY);
 }
 
-fn change(state: &watch::Sender<Arc<Backups>>, change: impl FnOnce(&mut Backups)) {
+fn change(state: &watch::Sender<Arc<BackupCatalog>>, change: impl FnOnce(&mut BackupCatalog)) {
     state.send_modify(|state| change(Arc::make_mut(state)));
 }
 
@@ -287,10 +287,10 @@ fn now() -> u64 {
 /// Reads the catalogue, and does the requested work, or else what the schedule asks for. Returns the
 /// time until the next look.
 async fn work(
-    context: &Context,
-    backup: &Backup,
-    requested: Option<Work>,
-    state: &watch::Sender<Arc<Backups>>,
+    context: &JobContext,
+    backup: &BackupConfig,
+    requested: Option<BackupWork>,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> anyhow::Result<Duration> {
     let tool = PgBackRest::prepare(&context.settings, backup).await?;
     if let Some(why) = pgbackrest::obstacle(context).await? {
@@ -306,7 +306,7 @@ async fn work(
         anyhow::ensure!(problems.is_empty(), "the repository is damaged: {problems}");
         return Ok(PAUSE);
     };
-    let running = Running { what: work.name().to_owned(), since: now(), percent: None };
+    let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
     change(state, |state| state.running = Some(running));
     let percent = |percent| {
         change(state, |state| {
@@ -316,14 +316,16 @@ async fn work(
         });
     };
     match work {
-        Work::Full | Work::Incremental => {
+        BackupWork::Full | BackupWork::Incremental => {
             tool.backup(work.name(), percent).await?;
             tracing::info!("a backup ({}) is complete", work.name());
         }
-        Work::Check => tool.check().await?,
-        Work::Verify => {
+        BackupWork::Check => tool.check().await?,
+        BackupWork::Verify => {
             let problems = tool.verify().await?;
-            change(state, |state| state.verified = Some(Verified { at: now(), problems: problems.clone() }));
+            change(state, |state| {
+                state.verified = Some(BackupVerification { at: now(), problems: problems.clone() })
+            });
             anyhow::ensure!(problems.is_empty(), "the repository is damaged: {}", problems.join("; "));
         }
     }
@@ -333,8 +335,8 @@ async fn work(
 
 async fn read_catalogue(
     tool: &PgBackRest,
-    context: &Context,
-    state: &watch::Sender<Arc<Backups>>,
+    context: &JobContext,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> anyhow::Result<()> {
     let known = Repositories::read(&context.dcs).await;
     let backups = tool.catalogue(&known).await?;
@@ -355,43 +357,43 @@ async fn read_catalogue(
 
 /// Returns what the schedule asks for: a scheduled time has passed, and nothing was begun since.
 /// Without any full backup, the first one is due at once.
-fn due(backup: &Backup, known: &Backups, now: &ZonedDateTime) -> Option<Work> {
+fn due(backup: &BackupConfig, known: &BackupCatalog, now: &ZonedDateTime) -> Option<BackupWork> {
     let last = |is: fn(&str) -> bool| {
         known.backups.iter().filter(|entry| is(&entry.kind)).map(|entry| entry.start).max()
     };
-    let passed = |schedule: &config::Schedule, since: u64| {
+    let passed = |schedule: &config::CronSchedule, since: u64| {
         let at = schedule.last(now).map(|at| at.timestamp().as_second());
         at.is_some_and(|at| at > i64::try_from(since).unwrap_or(i64::MAX))
     };
-    let Some(full) = last(|kind| kind == "full") else { return Some(Work::Full) };
+    let Some(full) = last(|kind| kind == "full") else { return Some(BackupWork::Full) };
     if passed(&backup.schedule, full) {
-        return Some(Work::Full);
+        return Some(BackupWork::Full);
     }
     let any = last(|_| true).unwrap_or(full);
     if backup.incremental_schedule.as_ref().is_some_and(|schedule| passed(schedule, any)) {
-        return Some(Work::Incremental);
+        return Some(BackupWork::Incremental);
     }
     // A new leader does not know when the repository was verified. It does not begin before the next
     // scheduled time after the oldest backup.
     let verified = known.verified.as_ref().map_or(full, |verified| verified.at);
-    passed(&backup.verify_schedule, verified).then_some(Work::Verify)
+    passed(&backup.verify_schedule, verified).then_some(BackupWork::Verify)
 }
 
 #[cfg(test)]
 mod tests {
-    use api::backups::Entry;
-    use config::{ClusterConfig, Effective};
+    use api::backups::BackupEntry;
+    use config::{ClusterConfig, MergedSettings};
     use serde_json::json;
 
     use super::*;
 
-    fn entry(kind: &str, at: &str) -> Entry {
+    fn entry(kind: &str, at: &str) -> BackupEntry {
         let start = u64::try_from(at.parse::<Timestamp>().unwrap().as_second()).unwrap();
         let (label, kind) = (at.to_owned(), kind.to_owned());
-        Entry { label, kind, start, stop: start + 60, size: 1, stored: 1, has_errors: false }
+        BackupEntry { label, kind, start, stop: start + 60, size: 1, stored: 1, has_errors: false }
     }
 
-    fn backup() -> Backup {
+    fn backup() -> BackupConfig {
         let section = json!({"backup": {
             "repository": "/backups", "schedule": "0 2 * * *", "incremental_schedule": "0 */6 * * *",
         }});
@@ -405,22 +407,22 @@ mod tests {
                     superuser: {username: postgres}\n    replication: {username: replicator}\n";
         std::fs::write(&file, text).unwrap();
         let node = config::load(Some(&file), std::iter::empty()).unwrap().node;
-        Effective::of(&node, &cluster, 15).backup.unwrap()
+        MergedSettings::of(&node, &cluster, 15).backup.unwrap()
     }
 
     #[test]
     fn the_schedule_and_the_catalogue_say_what_is_due() {
         let at = |time: &str| format!("2026-12-24T{time}+00:00[UTC]").parse::<ZonedDateTime>().unwrap();
         let backup = backup();
-        let mut known = Backups::default();
-        assert_eq!(due(&backup, &known, &at("01:00:00")), Some(Work::Full));
+        let mut known = BackupCatalog::default();
+        assert_eq!(due(&backup, &known, &at("01:00:00")), Some(BackupWork::Full));
         known.backups.push(entry("full", "2026-12-24T01:00:30Z"));
         assert_eq!(due(&backup, &known, &at("01:59:00")), None);
-        assert_eq!(due(&backup, &known, &at("02:00:00")), Some(Work::Full));
+        assert_eq!(due(&backup, &known, &at("02:00:00")), Some(BackupWork::Full));
         known.backups.push(entry("full", "2026-12-24T02:00:05Z"));
-        assert_eq!(due(&backup, &known, &at("05:00:00")), Some(Work::Verify));
-        known.verified = Some(Verified { at: known.backups[1].start + 4 * 3600, problems: vec![] });
-        assert_eq!(due(&backup, &known, &at("06:00:00")), Some(Work::Incremental));
+        assert_eq!(due(&backup, &known, &at("05:00:00")), Some(BackupWork::Verify));
+        known.verified = Some(BackupVerification { at: known.backups[1].start + 4 * 3600, problems: vec![] });
+        assert_eq!(due(&backup, &known, &at("06:00:00")), Some(BackupWork::Incremental));
         known.backups.push(entry("incr", "2026-12-24T06:00:01Z"));
         assert_eq!(due(&backup, &known, &at("06:01:00")), None);
     }

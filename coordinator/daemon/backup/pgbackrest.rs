@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use api::backups::Entry;
-use config::{Backup, Repository};
+use api::backups::BackupEntry;
+use config::{BackupConfig, Repository};
 use serde::Deserialize;
 
 use super::repository::Repositories;
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 use crate::os::program::{Output, Program, tail};
 use crate::postgres::{files, off_loop};
 use crate::settings::Settings;
@@ -46,49 +46,49 @@ pub(super) struct PgBackRest {
 #[derive(Debug, Deserialize)]
 struct Stanza {
     #[serde(default)]
-    backup: Vec<Item>,
+    backup: Vec<StanzaBackup>,
     /// Each storage with its own status. That of the stanza only says "other" if it cannot be read.
     #[serde(default)]
-    repo: Vec<Storage>,
-    status: Status,
+    repo: Vec<StanzaRepository>,
+    status: StanzaStatus,
 }
 
 #[derive(Debug, Deserialize)]
-struct Storage {
-    status: Status,
+struct StanzaRepository {
+    status: StanzaStatus,
 }
 
 #[derive(Debug, Deserialize)]
-struct Status {
+struct StanzaStatus {
     code: u32,
     message: String,
 }
 
 #[derive(Debug, Deserialize)]
-struct Item {
+struct StanzaBackup {
     label: String,
     #[serde(rename = "type")]
     kind: String,
-    timestamp: Times,
-    info: Size,
+    timestamp: BackupTimes,
+    info: BackupSize,
     #[serde(default)]
     error: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Times {
+struct BackupTimes {
     start: u64,
     stop: u64,
 }
 
 #[derive(Debug, Deserialize)]
-struct Size {
+struct BackupSize {
     size: u64,
-    repository: Stored,
+    repository: StoredSize,
 }
 
 #[derive(Debug, Deserialize)]
-struct Stored {
+struct StoredSize {
     #[serde(default)]
     size: Option<u64>,
     delta: u64,
@@ -100,7 +100,7 @@ impl PgBackRest {
     ///
     /// # Errors
     /// If a file cannot be read or written, or a setting is wrong.
-    pub(super) async fn prepare(settings: &Settings, backup: &Backup) -> anyhow::Result<Self> {
+    pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
         let file = config::pgbackrest_file(&settings.paths.data_dir);
         let (text, credentials) = (text(settings, backup, &file), backup.credentials_file.clone());
         let (to, draft) = (file.clone(), file.with_extension("new"));
@@ -179,7 +179,10 @@ impl PgBackRest {
     /// Returns the complete backups, oldest first. Creates the stanza if this cluster has never used
     /// the repository. `known` is what the store says about that. Otherwise the volume is not
     /// mounted, and a new stanza would get the WAL that the real archive then lacks.
-    pub(super) async fn catalogue(&self, known: &anyhow::Result<Repositories>) -> anyhow::Result<Vec<Entry>> {
+    pub(super) async fn catalogue(
+        &self,
+        known: &anyhow::Result<Repositories>,
+    ) -> anyhow::Result<Vec<BackupEntry>> {
         let found = match self.read_stanza().await? {
             Some(found) => found,
             None => {
@@ -197,7 +200,7 @@ impl PgBackRest {
             let why = &of_storage.unwrap_or(&found.status).message;
             bail!("the storage of the backups cannot be reached or read: {why}");
         }
-        let backups: Vec<Entry> = found.backup.into_iter().map(Item::entry).collect();
+        let backups: Vec<BackupEntry> = found.backup.into_iter().map(StanzaBackup::entry).collect();
         // While the store is down, the backups go on.
         if let Ok(known) = known {
             known.check(&self.repository, Some(newest(&backups)))?;
@@ -255,9 +258,9 @@ impl PgBackRest {
     }
 }
 
-impl Item {
-    fn entry(self) -> Entry {
-        Entry {
+impl StanzaBackup {
+    fn entry(self) -> BackupEntry {
+        BackupEntry {
             label: self.label,
             kind: self.kind,
             start: self.timestamp.start,
@@ -276,7 +279,7 @@ fn ignored(errors: &str) -> String {
 }
 
 /// Returns the end of the newest backup, in seconds since 1970. 0 if there is none.
-pub(super) fn newest(backups: &[Entry]) -> u64 {
+pub(super) fn newest(backups: &[BackupEntry]) -> u64 {
     backups.iter().map(|backup| backup.stop).max().unwrap_or_default()
 }
 
@@ -315,7 +318,7 @@ fn percent(text: &str) -> Option<f64> {
 ///
 /// # Errors
 /// If the settings exclude backups.
-pub(super) async fn obstacle(context: &Context) -> anyhow::Result<Option<&'static str>> {
+pub(super) async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> {
     if context.settings.cluster.standby_cluster.is_some() {
         return Ok(Some("this is a standby cluster: make the backups in the cluster that it follows"));
     }
@@ -339,7 +342,7 @@ pub(super) async fn obstacle(context: &Context) -> anyhow::Result<Option<&'stati
 }
 
 /// Returns when the last WAL segment was archived, in seconds since 1970.
-pub(super) async fn last_archived(context: &Context) -> Option<u64> {
+pub(super) async fn last_archived(context: &JobContext) -> Option<u64> {
     let sql =
         "SELECT pg_catalog.date_part('epoch', last_archived_time)::int8 FROM pg_catalog.pg_stat_archiver";
     let rows = context.session.as_ref()?.simple(sql).await.ok()?;
@@ -347,7 +350,7 @@ pub(super) async fn last_archived(context: &Context) -> Option<u64> {
 }
 
 /// Returns the settings. The file of the operator with the keys of the storage is added later.
-fn text(settings: &Settings, backup: &Backup, file: &Path) -> String {
+fn text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
     let folder = file.parent().unwrap_or(file).display();
     let days = backup.retention.as_secs() / 86_400;
     let mut lines =

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use dcs::Dcs;
 
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 
 /// The repositories in which this cluster has made backups. The value is the end of the newest
 /// backup, in seconds since 1970, or 0 if there was none yet.
@@ -57,7 +57,7 @@ impl Repositories {
     ///
     /// # Errors
     /// If the store does not answer, or this node does not lead any more.
-    pub async fn note(mut self, context: &Context, repository: &str, newest: u64) -> anyhow::Result<()> {
+    pub async fn note(mut self, context: &JobContext, repository: &str, newest: u64) -> anyhow::Result<()> {
         if self.0.insert(repository.to_owned(), newest) == Some(newest) {
             return Ok(());
         }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::backups::{Backups, Copy};
-use config::Backup;
+use api::backups::{BackupCatalog, RestoredCopy};
+use config::BackupConfig;
 use rustix::process::Signal;
 use tokio::sync::{oneshot, watch};
 
@@ -19,9 +19,9 @@ use super::{change, now};
 use crate::data_dir::free_space;
 use crate::jobs::point_in_time::{copy as copy_of, note};
 use crate::os::program::Program;
-use crate::postgres::process::{self, Found};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::{Paths, Target, controldata, files, off_loop};
+use crate::postgres::process::{self, FoundProcesses};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Paths, controldata, files, off_loop};
 use crate::settings::{Settings, login};
 
 /// How long the server runs, at most. Then the copy is removed.
@@ -40,13 +40,13 @@ const HBA: &str = "matriarch.copy.hba.conf";
 /// Restores up to `target`, serves the copy until `end` or the time limit, and removes it.
 pub(super) async fn run(
     settings: Arc<Settings>,
-    backup: Backup,
+    backup: BackupConfig,
     target: String,
-    state: watch::Sender<Arc<Backups>>,
-    end: oneshot::Receiver<HandOver>,
+    state: watch::Sender<Arc<BackupCatalog>>,
+    end: oneshot::Receiver<CopyStopped>,
 ) {
     let there = copy_of(&settings);
-    let copy = Copy { target: target.clone(), since: now(), ..Copy::default() };
+    let copy = RestoredCopy { target: target.clone(), since: now(), ..RestoredCopy::default() };
     let served = async {
         set(&state, &there, copy.clone()).await?;
         restore(&settings, &backup, &target, &there, &state).await?;
@@ -59,14 +59,14 @@ pub(super) async fn run(
 
 /// The channel that says when the server of the copy has stopped, so that another part of the daemon
 /// can take the copy.
-pub(super) type HandOver = watch::Sender<bool>;
+pub(super) type CopyStopped = watch::Sender<bool>;
 
 /// Serves the copy until it ends. Returns `None` if another part takes it.
 async fn until_end(
     there: &Paths,
     served: impl Future<Output = anyhow::Result<()>>,
-    end: oneshot::Receiver<HandOver>,
-    state: &watch::Sender<Arc<Backups>>,
+    end: oneshot::Receiver<CopyStopped>,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> Option<anyhow::Result<()>> {
     tokio::pin!(served);
     tokio::select! {
@@ -87,19 +87,19 @@ async fn until_end(
 /// Serves the copy that an earlier daemon has left. If it was not complete, only lists it.
 pub(super) async fn take_over(
     settings: Arc<Settings>,
-    state: watch::Sender<Arc<Backups>>,
-    end: oneshot::Receiver<HandOver>,
+    state: watch::Sender<Arc<BackupCatalog>>,
+    end: oneshot::Receiver<CopyStopped>,
 ) {
     let there = copy_of(&settings);
     let file = note(&there);
     let copy = match off_loop(move || std::fs::read(&file)).await {
         Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-        Err(error) => Copy { problem: error.to_string(), ..Copy::default() },
+        Err(error) => RestoredCopy { problem: error.to_string(), ..RestoredCopy::default() },
     };
     if copy.socket.is_none() {
         let problem = "the daemon ended before this copy was complete: run matriarchctl backup discard";
-        let copy = Copy { problem: problem.to_owned(), is_left: true, ..copy };
+        let copy = RestoredCopy { problem: problem.to_owned(), is_left: true, ..copy };
         return change(&state, |state| state.copy = Some(copy));
     }
     let left = copy.clone();
@@ -112,7 +112,7 @@ pub(super) async fn take_over(
         Some(Err(error)) => {
             let problem = format!("it cannot be served again: {error:#}");
             tracing::error!("the copy of {}: {problem}", left.target);
-            let left = Copy { problem, is_left: true, socket: None, ..left };
+            let left = RestoredCopy { problem, is_left: true, socket: None, ..left };
             change(&state, |state| state.copy = Some(left));
         }
         Some(ended) => end_copy(&there, &left.target, ended, &state).await,
@@ -121,7 +121,7 @@ pub(super) async fn take_over(
 }
 
 /// Removes the copy of an earlier daemon.
-pub(super) async fn discard(settings: Arc<Settings>, state: watch::Sender<Arc<Backups>>) {
+pub(super) async fn discard(settings: Arc<Settings>, state: watch::Sender<Arc<BackupCatalog>>) {
     end_copy(&copy_of(&settings), "an earlier state", Ok(()), &state).await;
 }
 
@@ -130,7 +130,7 @@ async fn end_copy(
     there: &Paths,
     target: &str,
     served: anyhow::Result<()>,
-    state: &watch::Sender<Arc<Backups>>,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) {
     let removed = remove(there).await;
     let is_left = removed.is_err();
@@ -140,13 +140,22 @@ async fn end_copy(
     }
     change(state, |state| {
         let target = target.to_owned();
-        state.copy =
-            problem.map(|problem| Copy { target, since: now(), problem, is_left, ..Copy::default() });
+        state.copy = problem.map(|problem| RestoredCopy {
+            target,
+            since: now(),
+            problem,
+            is_left,
+            ..RestoredCopy::default()
+        });
     });
 }
 
 /// Publishes what the copy is, and writes it beside the copy for the next daemon.
-async fn set(state: &watch::Sender<Arc<Backups>>, there: &Paths, copy: Copy) -> anyhow::Result<()> {
+async fn set(
+    state: &watch::Sender<Arc<BackupCatalog>>,
+    there: &Paths,
+    copy: RestoredCopy,
+) -> anyhow::Result<()> {
     let (file, text) = (note(there), serde_json::to_vec(&copy)?);
     change(state, |state| state.copy = Some(copy));
     off_loop(move || files::write(&file, &text, 0o600)).await.context("writing the note about the copy")
@@ -155,10 +164,10 @@ async fn set(state: &watch::Sender<Arc<Backups>>, there: &Paths, copy: Copy) -> 
 /// Restores the files, and writes the settings of the copy.
 async fn restore(
     settings: &Settings,
-    backup: &Backup,
+    backup: &BackupConfig,
     target: &str,
     there: &Paths,
-    state: &watch::Sender<Arc<Backups>>,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> anyhow::Result<()> {
     let tool = PgBackRest::prepare(settings, backup).await?;
     has_room(settings, there, state).await?;
@@ -184,7 +193,7 @@ async fn restore(
 
 /// Archives the WAL up to now. The recovery must see a commit after its target to stop there.
 async fn archive_now(settings: &Settings, tool: &PgBackRest) -> anyhow::Result<()> {
-    let session = Session::open(&settings.local(), Terms::default()).await?;
+    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?;
     session.simple("SELECT pg_catalog.txid_current()").await?;
     tool.check().await
 }
@@ -198,8 +207,8 @@ fn socket(there: &Paths) -> PathBuf {
 async fn serve(
     settings: &Settings,
     there: &Paths,
-    copy: Copy,
-    state: &watch::Sender<Arc<Backups>>,
+    copy: RestoredCopy,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> anyhow::Result<()> {
     let left = LIMIT.saturating_sub(Duration::from_secs(now().saturating_sub(copy.since)));
     let server = Program::new(there.program("postgres"))
@@ -214,7 +223,7 @@ async fn serve(
     let login = login(&postgresql.superuser);
     let user = login.user.clone();
     let host = socket(there).display().to_string();
-    let address = Target { host, port: PORT, database: postgresql.database.clone(), login };
+    let address = ConnectTarget { host, port: PORT, database: postgresql.database.clone(), login };
     tokio::select! {
         ended = &mut server => {
             // Postgres ends if the archive has no WAL up to the target.
@@ -223,7 +232,7 @@ async fn serve(
         reached = reached(&address) => {
             tracing::info!("a copy of {} can be read: psql -h {} -U {user}", copy.target, address.host);
             let reached = reached.or(copy.reached);
-            set(state, there, Copy { socket: Some(address.host), user, reached, ..copy }).await?;
+            set(state, there, RestoredCopy { socket: Some(address.host), user, reached, ..copy }).await?;
         }
     }
     match server.await {
@@ -234,10 +243,10 @@ async fn serve(
 }
 
 /// Waits until the server was promoted at the target. Returns the time of the last replayed commit.
-async fn reached(address: &Target) -> Option<String> {
+async fn reached(address: &ConnectTarget) -> Option<String> {
     let sql = "SELECT NOT pg_catalog.pg_is_in_recovery(), pg_catalog.pg_last_xact_replay_timestamp()";
     loop {
-        if let Ok(session) = Session::open(address, Terms::default()).await
+        if let Ok(session) = PostgresSession::open(address, SessionTimeouts::default()).await
             && let Ok(rows) = session.simple(sql).await
             && let Some([Some(stopped), at]) = rows.first().map(Vec::as_slice)
             && stopped == "t"
@@ -252,7 +261,7 @@ async fn reached(address: &Target) -> Option<String> {
 async fn has_room(
     settings: &Settings,
     there: &Paths,
-    state: &watch::Sender<Arc<Backups>>,
+    state: &watch::Sender<Arc<BackupCatalog>>,
 ) -> anyhow::Result<()> {
     let size = state.borrow().backups.iter().map(|entry| entry.size).max();
     let size = size.context("there is no backup yet: run matriarchctl backup run")?;
@@ -271,8 +280,8 @@ async fn has_room(
 /// Returns the size of all databases, in bytes.
 async fn size_now(settings: &Settings) -> anyhow::Result<u64> {
     // Postgres looks at each file.
-    let terms = Terms { deadline: SIZE, statement_timeout: SIZE };
-    let session = Session::open(&settings.local(), terms).await?;
+    let terms = SessionTimeouts { deadline: SIZE, statement_timeout: SIZE };
+    let session = PostgresSession::open(&settings.local(), terms).await?;
     let sql = "SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid))::int8 FROM pg_catalog.pg_database";
     let rows = session.simple(sql).await?;
     let size = rows.first().and_then(|row| row.first()?.as_deref());
@@ -281,7 +290,7 @@ async fn size_now(settings: &Settings) -> anyhow::Result<u64> {
 
 /// Stops the server of the copy.
 async fn stop(there: &Paths) -> anyhow::Result<()> {
-    if let Found::Running(postmaster) = process::find(there)? {
+    if let FoundProcesses::Running(postmaster) = process::find(there)? {
         // A regular stop leaves no shared memory.
         postmaster.signal(Signal::INT)?;
         let _ = tokio::time::timeout(STOP, postmaster.exited()).await;

@@ -5,14 +5,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use api::client::{Client, ClientSettings};
+use api::client::{ClientSettings, RestClient};
 use config::{ClusterConfig, NodeConfig, StoreConfig, SynchronousMode};
 
 use crate::os::operator_command;
 use crate::postgres::{parameters, paths};
 use crate::settings;
 use crate::settings::Settings;
-use crate::settings::source::Source;
+use crate::settings::source::ConfigSource;
 
 /// Prints all problems of a configuration. The exit status is 1 if it cannot be used.
 ///
@@ -65,14 +65,14 @@ fn failover_time(node: &NodeConfig) -> String {
 /// Checks that depend on this machine: files, programs, data.
 async fn here(node: NodeConfig) -> Vec<String> {
     let mut found = Vec::new();
-    let rest = api::server::examine(&api::server::Settings::from(&node.restapi));
+    let rest = api::server::examine(&api::server::ServerSettings::from(&node.restapi));
     found.extend(rest.err().map(|error| format!("restapi: {error}")));
-    let client = Client::new(&ClientSettings::for_peers(&node.ctl));
+    let client = RestClient::new(&ClientSettings::for_peers(&node.ctl));
     found.extend(client.err().map(|error| format!("ctl: {error}")));
     let paths = settings::paths(&node);
     // A missing program was already reported.
     let installed = parameters::of_programs(&paths).await.unwrap_or_default();
-    found.extend(parameters::misfit(&paths, installed));
+    found.extend(parameters::version_mismatch(&paths, installed));
     let document = ClusterConfig::default_document(node.bootstrap.dcs.as_ref());
     let (cluster, _) = ClusterConfig::from_document(&document);
     let settings = Settings::new(Arc::new(node), Arc::new(cluster), installed);
@@ -113,7 +113,7 @@ pub fn validate(path: Option<&Path>, ignore_taken: bool, print: bool) -> i32 {
     if !problems.0.is_empty() {
         eprintln!("{problems}");
     }
-    let Ok(loaded) = Source::new(path).load() else { return 1 };
+    let Ok(loaded) = ConfigSource::new(path).load() else { return 1 };
     if print && let Ok(text) = config::merged(path, config::process_environment()) {
         print!("{text}");
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_work_here_cannot_be_used() {
+    async fn a_setting_that_fails_on_this_host_is_an_error() {
         assert_eq!(checked("", "").await, 0);
         let wrong = [
             ("127.88.0.1:2379", "127.88.0.1:abc"),
@@ -185,7 +185,7 @@ mod tests {
 
     /// All kinds of errors are reported together.
     #[tokio::test]
-    async fn what_only_this_machine_knows_is_told_beside_other_mistakes() {
+    async fn host_problems_are_reported_with_other_errors() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("n1.yml");
         let wrong = "  callbacks: {on_start: /not/there}\n  use_unix_socket: perhaps\n  parameters:";

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use config::{Draft, Passwords, RunningServer, Secret};
+use config::{Passwords, RunningServer, SampleInput, Secret};
 
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::{Conninfo, Login, Target};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Conninfo, PostgresLogin};
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const KEPT: [(&str, &str); 10] = [
@@ -48,13 +48,13 @@ const SETTINGS: &str = "SELECT name, pg_catalog.current_setting(name) FROM pg_ca
 
 /// Writes a configuration for a new node.
 pub fn sample(file: Option<&Path>) -> anyhow::Result<i32> {
-    write(file, &Draft { bin_dir: bin_dir(), ..draft()? })
+    write(file, &SampleInput { bin_dir: bin_dir(), ..draft()? })
 }
 
 /// Writes a configuration for a running server, found by a connection string or libpq variables.
 pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result<i32> {
     let target = target(dsn, |name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
-    let session = Session::open(&target, Terms::default()).await.context(
+    let session = PostgresSession::open(&target, SessionTimeouts::default()).await.context(
         "no superuser's session (for another port or login: --dsn port=5433, or PGPORT and PGUSER)",
     )?;
     let told = session.simple("SELECT pg_catalog.current_setting('is_superuser')").await?;
@@ -82,12 +82,12 @@ pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result
         password: target.login.password.clone(),
         settings,
     };
-    write(file, &Draft { bin_dir: Some(programs), server: Some(server), ..draft()? })
+    write(file, &SampleInput { bin_dir: Some(programs), server: Some(server), ..draft()? })
 }
 
-fn draft() -> anyhow::Result<Draft> {
+fn draft() -> anyhow::Result<SampleInput> {
     let (name, host) = own_host();
-    Ok(Draft { name, host, bin_dir: None, server: None, passwords: None })
+    Ok(SampleInput { name, host, bin_dir: None, server: None, passwords: None })
 }
 
 /// The name of this host, and an address that other hosts can use.
@@ -134,9 +134,9 @@ pub fn own_user() -> Option<String> {
 
 /// Writes the configuration. A new file contains passwords and only its owner can read it. Printed
 /// output contains none.
-fn write(file: Option<&Path>, draft: &Draft) -> anyhow::Result<i32> {
+fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
     let passwords = file.map(|_| passwords()).transpose()?;
-    let draft = &Draft { passwords, ..draft.clone() };
+    let draft = &SampleInput { passwords, ..draft.clone() };
     let drafted = draft.write(config::process_environment(), file.is_some());
     for left_out in &drafted.left_out {
         eprintln!("left out: {left_out}");
@@ -163,7 +163,7 @@ fn passwords() -> anyhow::Result<Passwords> {
 }
 
 /// The server of a connection string. Missing parts come from libpq variables and defaults.
-fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Target> {
+fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<ConnectTarget> {
     let given = match dsn {
         Some(uri) if uri.contains("://") => words_of_uri(uri)?,
         Some(words) => Conninfo::parse(words).context("the connection string cannot be read")?,
@@ -175,11 +175,11 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
     let port = find("port", "PGPORT").unwrap_or_else(|| "5432".to_owned());
     let user = find("user", "PGUSER").or_else(own_user).context("who logs in? give --dsn or PGUSER")?;
     let options = KEPT.iter().filter_map(|(word, name)| Some(((*word).to_owned(), find(word, name)?)));
-    Ok(Target {
+    Ok(ConnectTarget {
         host,
         port: port.parse().with_context(|| format!("{port:?} is no port"))?,
         database: find("dbname", "PGDATABASE").unwrap_or_else(|| "postgres".to_owned()),
-        login: Login {
+        login: PostgresLogin {
             user,
             password: find("password", "PGPASSWORD").map(Secret::new),
             options: options.collect(),

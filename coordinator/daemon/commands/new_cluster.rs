@@ -22,11 +22,11 @@ const HOMES: [&str; 2] = ["/var/lib/postgresql", "/var/lib/pgsql"];
 
 /// The command line options for a new cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Options {
+pub struct NewClusterArgs {
     /// With --generate-config: all members of a new cluster, also this one, such as
     /// n1=10.0.0.1,n2=10.0.0.2,n3=10.0.0.3
     #[arg(long, requires = "generate_config", conflicts_with = "dsn", value_delimiter = ',', value_name = "NAME=ADDRESS", value_parser = member)]
-    members: Vec<Member>,
+    members: Vec<NewMember>,
     /// With --members: the name of this node [default: the member that has an address of this host]
     #[arg(long, requires = "members")]
     name: Option<String>,
@@ -35,7 +35,7 @@ pub struct Options {
     scope: Option<String>,
 }
 
-impl Options {
+impl NewClusterArgs {
     /// Returns true if the options ask for a new cluster.
     pub fn is_new(&self) -> bool {
         !self.members.is_empty()
@@ -43,20 +43,20 @@ impl Options {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Member {
+struct NewMember {
     name: String,
     host: String,
 }
 
-fn member(text: &str) -> Result<Member, String> {
-    let found = config::named_address(text).map(|(name, host)| Member { name, host });
+fn member(text: &str) -> Result<NewMember, String> {
+    let found = config::named_address(text).map(|(name, host)| NewMember { name, host });
     found.ok_or_else(|| "write the name and the address without a port, such as n1=10.0.0.1".to_owned())
 }
 
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
-pub fn write(file: Option<&Path>, options: &Options) -> anyhow::Result<i32> {
+pub fn write(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
     let own = own_member(options)?;
-    let others: Vec<&Member> = options.members.iter().filter(|member| **member != own).collect();
+    let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
     let file = file.map(std::path::absolute).transpose()?;
     let dir = file.as_deref().and_then(Path::parent);
     // Outside /etc the cluster is only tried. Then everything is in one directory.
@@ -80,7 +80,7 @@ pub fn write(file: Option<&Path>, options: &Options) -> anyhow::Result<i32> {
         std::io::stdout().write_all(text.as_bytes())?;
         return Ok(0);
     };
-    let owner = Owner::of(dir)?;
+    let owner = FileOwner::of(dir)?;
     if let Some(own_dir) = &own_dir {
         owner.make_dir(own_dir)?;
     }
@@ -100,7 +100,7 @@ pub fn write(file: Option<&Path>, options: &Options) -> anyhow::Result<i32> {
 }
 
 /// The member that is this host.
-fn own_member(options: &Options) -> anyhow::Result<Member> {
+fn own_member(options: &NewClusterArgs) -> anyhow::Result<NewMember> {
     let members = &options.members;
     let names = || members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
     if let Some(name) = &options.name {
@@ -109,9 +109,9 @@ fn own_member(options: &Options) -> anyhow::Result<Member> {
     }
     if members.is_empty() {
         let (name, host) = own_host();
-        return Ok(Member { name, host });
+        return Ok(NewMember { name, host });
     }
-    let here: Vec<&Member> = members.iter().filter(|member| is_local(&member.host)).collect();
+    let here: Vec<&NewMember> = members.iter().filter(|member| is_local(&member.host)).collect();
     match here.as_slice() {
         [one] => Ok((*one).clone()),
         [] => bail!(
@@ -130,11 +130,11 @@ fn is_local(host: &str) -> bool {
 
 /// Creates private files. As root they get the owner of the directory, because the daemon does not
 /// run as root.
-struct Owner {
+struct FileOwner {
     ids: Option<(u32, u32)>,
 }
 
-impl Owner {
+impl FileOwner {
     fn of(dir: &Path) -> anyhow::Result<Self> {
         let found = dir.metadata().with_context(|| format!("{} cannot be used", dir.display()))?;
         let is_root = rustix::process::geteuid().is_root();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use config::WitnessConfig;
-use dcs::Embedded;
+use dcs::EmbeddedMember;
 
 use crate::log;
 use crate::os::systemd;
@@ -31,7 +31,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
 }
 
 /// Reloads the password and the certificates from the file.
-fn reload(member: &Embedded, path: Option<&Path>) {
+fn reload(member: &EmbeddedMember, path: Option<&Path>) {
     let read =
         config::load_witness(path, config::process_environment()).map_err(|problems| problems.to_string());
     if let Ok(config) = &read {
@@ -52,7 +52,7 @@ async fn watch(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i3
     let mut signals = systemd::listen()?;
     let address = config.raft.self_addr.as_ref().map(ToString::to_string).unwrap_or_default();
     tracing::info!("matriarch {} is a witness at {address}", api::MATRIARCH_VERSION);
-    let member = Embedded::start(&config.raft)?;
+    let member = EmbeddedMember::start(&config.raft)?;
     let way = StoreConnection::Member(member.clone());
     loop {
         tokio::select! {

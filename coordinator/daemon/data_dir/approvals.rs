@@ -11,11 +11,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use coordinator::data_dir::approval;
-use coordinator::data_dir::approval::{Approval, Clocks, Deed, Denial, Identity, Level, Request, Subject};
+use coordinator::data_dir::approval::{
+    Approval, ApprovalDenial, ApprovalLevel, ApprovalRequest, ApprovalSubject, Clocks, ProtectedAction,
+    VerifiedUser,
+};
 use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::{CustodyError, files};
+use crate::data_dir::{DataDirError, files};
 use crate::postgres::Paths;
 use crate::postgres::files::{rename, write};
 
@@ -29,23 +32,23 @@ const KEPT: usize = 100;
 
 /// A request and its approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct StoredApproval {
     /// The requested action.
-    pub request: Request,
+    pub request: ApprovalRequest,
     /// The person who approved it, and the time.
     #[serde(default)]
-    pub agreed: Option<(Identity, Clocks)>,
+    pub agreed: Option<(VerifiedUser, Clocks)>,
 }
 
 /// Why a request or an approval was refused.
 #[derive(Debug, thiserror::Error)]
-pub enum NotAgreed {
+pub enum ApprovalError {
     /// The request or the approval is not valid.
     #[error("{0}")]
-    Denied(Denial),
+    Denied(ApprovalDenial),
     /// A file could not be read or written.
     #[error(transparent)]
-    Files(#[from] CustodyError),
+    Files(#[from] DataDirError),
     /// The system gives no boot ID or no random numbers.
     #[error("the boot ID or random numbers cannot be read: nothing was changed")]
     NoClock,
@@ -69,21 +72,22 @@ fn path(paths: &Paths) -> PathBuf {
 }
 
 /// Returns all stored requests, oldest first.
-pub fn read(paths: &Paths) -> Result<Vec<Kept>, CustodyError> {
+pub fn read(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
     let _turn = turn();
     load(paths)
 }
 
 /// Returns the requests that wait for a second person. Empty if they cannot be read.
-pub fn waiting(paths: &Paths) -> Vec<Request> {
+pub fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return Vec::new() };
-    let waits = |request: &Request| {
-        request.level == Level::TwoPerson && approval::judge(request, None, &now) == Err(Denial::Missing)
+    let waits = |request: &ApprovalRequest| {
+        request.level == ApprovalLevel::TwoPerson
+            && approval::judge(request, None, &now) == Err(ApprovalDenial::Missing)
     };
     kept.into_iter().map(|kept| kept.request).filter(waits).collect()
 }
 
-fn load(paths: &Paths) -> Result<Vec<Kept>, CustodyError> {
+fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
     let path = path(paths);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -106,7 +110,7 @@ fn load(paths: &Paths) -> Result<Vec<Kept>, CustodyError> {
     }
 }
 
-fn store(paths: &Paths, mut kept: Vec<Kept>) -> Result<(), CustodyError> {
+fn store(paths: &Paths, mut kept: Vec<StoredApproval>) -> Result<(), DataDirError> {
     kept.drain(..kept.len().saturating_sub(KEPT));
     let path = path(paths);
     let text = serde_json::to_vec_pretty(&kept).map_err(|error| files("writing", &path)(error.into()))?;
@@ -116,35 +120,44 @@ fn store(paths: &Paths, mut kept: Vec<Kept>) -> Result<(), CustodyError> {
 /// Stores a new request. Fails if the request could never be approved.
 pub fn ask(
     paths: &Paths,
-    subject: Subject,
-    level: Level,
-    requester: Identity,
+    subject: ApprovalSubject,
+    level: ApprovalLevel,
+    requester: VerifiedUser,
     reason: String,
-) -> Result<Request, NotAgreed> {
-    let (now, chance) = (clocks().ok_or(NotAgreed::NoClock)?, api::identity::chance());
-    let ticket = chance.ok_or(NotAgreed::NoClock)?;
-    let words = three(api::identity::chance().ok_or(NotAgreed::NoClock)?);
-    let request =
-        Request { ticket, subject, level, requester, reason, words, asked: now, lasts: LASTS, spent: false };
+) -> Result<ApprovalRequest, ApprovalError> {
+    let (now, chance) = (clocks().ok_or(ApprovalError::NoClock)?, api::identity::chance());
+    let ticket = chance.ok_or(ApprovalError::NoClock)?;
+    let words = three(api::identity::chance().ok_or(ApprovalError::NoClock)?);
+    let request = ApprovalRequest {
+        ticket,
+        subject,
+        level,
+        requester,
+        reason,
+        words,
+        asked: now,
+        lasts: LASTS,
+        spent: false,
+    };
     match approval::judge(&request, None, &now) {
-        Ok(()) | Err(Denial::Missing) => {}
-        Err(denial) => return Err(NotAgreed::Denied(denial)),
+        Ok(()) | Err(ApprovalDenial::Missing) => {}
+        Err(denial) => return Err(ApprovalError::Denied(denial)),
     }
     let _turn = turn();
     let mut kept = load(paths)?;
-    kept.push(Kept { request: request.clone(), agreed: None });
+    kept.push(StoredApproval { request: request.clone(), agreed: None });
     store(paths, kept)?;
     Ok(request)
 }
 
 /// Approves a request. It is saved as used before this returns, so it cannot be used twice.
-pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<Request, NotAgreed> {
+pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
     let _turn = turn();
     let mut kept = load(paths)?;
     let Some(found) = kept.iter_mut().find(|kept| kept.request.ticket == given.ticket) else {
-        return Err(NotAgreed::Denied(Denial::Forged));
+        return Err(ApprovalError::Denied(ApprovalDenial::Forged));
     };
-    approval::judge(&found.request, Some(&given), now).map_err(NotAgreed::Denied)?;
+    approval::judge(&found.request, Some(&given), now).map_err(ApprovalError::Denied)?;
     found.request.spent = true;
     found.agreed = Some((given.by, *now));
     let request = found.request.clone();
@@ -155,11 +168,11 @@ pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<Request, No
 /// Returns the newest approval of this action on this object that is still valid: the request, the
 /// person and the time.
 pub fn standing(
-    kept: &[Kept],
-    deed: Deed,
+    kept: &[StoredApproval],
+    deed: ProtectedAction,
     object: &str,
     now: &Clocks,
-) -> Option<(Request, Identity, Clocks)> {
+) -> Option<(ApprovalRequest, VerifiedUser, Clocks)> {
     kept.iter().rev().find_map(|kept| {
         let request = &kept.request;
         let (by, at) = kept.agreed.as_ref()?;
@@ -176,7 +189,7 @@ pub fn protects(paths: &Paths, setting: bool) -> bool {
         return false;
     }
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return true };
-    standing(&kept, Deed::Unprotect, &data_directory(paths), &now).is_none()
+    standing(&kept, ProtectedAction::Unprotect, &data_directory(paths), &now).is_none()
 }
 
 /// Returns true if two people agreed to move this directory to the quarantine, although it may have
@@ -184,7 +197,7 @@ pub fn protects(paths: &Paths, setting: bool) -> bool {
 /// false.
 pub fn loss_agreed(paths: &Paths) -> bool {
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return false };
-    standing(&kept, Deed::Lose, &data_directory(paths), &now).is_some()
+    standing(&kept, ProtectedAction::Lose, &data_directory(paths), &now).is_some()
 }
 
 /// Names the data directory in a request. The name contains the inode, so a new directory at the
@@ -235,43 +248,47 @@ mod confirm_words_tests {
 
 #[cfg(test)]
 mod tests {
-    use coordinator::data_dir::approval::Role;
+    use coordinator::data_dir::approval::UserRight;
 
     use super::*;
 
-    fn person(name: &str, role: Role) -> Identity {
-        Identity { name: Some(name.to_owned()), automation: false, owner: None, role }
+    fn person(name: &str, role: UserRight) -> VerifiedUser {
+        VerifiedUser { name: Some(name.to_owned()), automation: false, owner: None, role }
     }
 
-    struct Place {
+    struct ApprovalFolder {
         _folder: tempfile::TempDir,
         paths: Paths,
     }
 
-    fn place() -> Place {
+    fn place() -> ApprovalFolder {
         let folder = tempfile::tempdir().unwrap();
         let paths = Paths::new(folder.path().join("pg"));
         fs::create_dir(&paths.data_dir).unwrap();
-        Place { _folder: folder, paths }
+        ApprovalFolder { _folder: folder, paths }
     }
 
-    fn subject(paths: &Paths) -> Subject {
-        Subject { deed: Deed::Unprotect, place: "n1".into(), object: data_directory(paths) }
+    fn subject(paths: &Paths) -> ApprovalSubject {
+        ApprovalSubject {
+            deed: ProtectedAction::Unprotect,
+            place: "n1".into(),
+            object: data_directory(paths),
+        }
     }
 
-    fn asked(paths: &Paths) -> Request {
-        let alice = person("alice", Role::Operate);
-        ask(paths, subject(paths), Level::TwoPerson, alice, "a test".into()).unwrap()
+    fn asked(paths: &Paths) -> ApprovalRequest {
+        let alice = person("alice", UserRight::Operate);
+        ask(paths, subject(paths), ApprovalLevel::TwoPerson, alice, "a test".into()).unwrap()
     }
 
-    fn word(request: &Request) -> Approval {
-        let by = person("bob", Role::Approve);
+    fn word(request: &ApprovalRequest) -> Approval {
+        let by = person("bob", UserRight::Approve);
         Approval { ticket: request.ticket, subject: request.subject.clone(), by, words: String::new() }
     }
 
-    fn denial(result: Result<Request, NotAgreed>) -> Denial {
+    fn denial(result: Result<ApprovalRequest, ApprovalError>) -> ApprovalDenial {
         match result {
-            Err(NotAgreed::Denied(denial)) => denial,
+            Err(ApprovalError::Denied(denial)) => denial,
             other => panic!("{other:?}"),
         }
     }
@@ -283,7 +300,7 @@ mod tests {
 
     #[test]
     fn two_people_switch_the_protection_off_for_an_hour() {
-        let Place { _folder, paths } = place();
+        let ApprovalFolder { _folder, paths } = place();
         assert!(!protects(&paths, false) && protects(&paths, true));
         let request = asked(&paths);
         assert!(protects(&paths, true), "asking is not enough");
@@ -292,7 +309,7 @@ mod tests {
         assert!(!protects(&paths, true));
         let kept = read(&paths).unwrap();
         let object = data_directory(&paths);
-        let off = |now: Clocks| standing(&kept, Deed::Unprotect, &object, &now).is_some();
+        let off = |now: Clocks| standing(&kept, ProtectedAction::Unprotect, &object, &now).is_some();
         assert!(off(later(now, 3599)) && !off(later(now, 3602)), "it comes back by itself");
         // Setting the clock back does not extend the hour, and a reboot ends it.
         assert!(!off(Clocks { wall: now.wall - 60, ..later(now, 10) }));
@@ -309,17 +326,17 @@ mod tests {
 
     /// An approval counts only for one action on one directory.
     #[test]
-    fn what_may_be_lost_is_this_directory_for_an_hour() {
-        let Place { _folder, paths } = place();
-        let lose = Subject { deed: Deed::Lose, ..subject(&paths) };
-        let alice = person("alice", Role::Operate);
-        let request = ask(&paths, lose, Level::TwoPerson, alice, "we looked".into()).unwrap();
+    fn an_approved_loss_covers_one_directory_for_an_hour() {
+        let ApprovalFolder { _folder, paths } = place();
+        let lose = ApprovalSubject { deed: ProtectedAction::Lose, ..subject(&paths) };
+        let alice = person("alice", UserRight::Operate);
+        let request = ask(&paths, lose, ApprovalLevel::TwoPerson, alice, "we looked".into()).unwrap();
         assert!(!loss_agreed(&paths), "asking is not enough");
         let now = clocks().unwrap();
         agree(&paths, word(&request), &now).unwrap();
         assert!(loss_agreed(&paths) && protects(&paths, true));
         let (kept, object) = (read(&paths).unwrap(), data_directory(&paths));
-        let stands = |now: Clocks| standing(&kept, Deed::Lose, &object, &now).is_some();
+        let stands = |now: Clocks| standing(&kept, ProtectedAction::Lose, &object, &now).is_some();
         assert!(stands(later(now, 3599)) && !stands(later(now, 3602)));
         assert!(!stands(Clocks { boot: now.boot ^ 1, ..now }));
         // Create both before removing one, so that they have different inodes.
@@ -332,32 +349,32 @@ mod tests {
 
     #[test]
     fn a_replayed_approval_is_refused_by_a_daemon_that_was_restarted_too() {
-        let Place { _folder, paths } = place();
+        let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
         agree(&paths, word(&request), &now).unwrap();
         // Only the file is kept after a restart.
-        assert_eq!(denial(agree(&paths, word(&request), &now)), Denial::Spent);
-        assert_eq!(denial(agree(&paths, word(&request), &later(now, 5))), Denial::Spent);
+        assert_eq!(denial(agree(&paths, word(&request), &now)), ApprovalDenial::Spent);
+        assert_eq!(denial(agree(&paths, word(&request), &later(now, 5))), ApprovalDenial::Spent);
     }
 
     #[test]
     fn a_forged_approval_is_refused_and_changes_nothing() {
-        let Place { _folder, paths } = place();
+        let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
         let before = fs::read(path(&paths)).unwrap();
         let forged = Approval { ticket: request.ticket ^ 1, ..word(&request) };
-        assert_eq!(denial(agree(&paths, forged, &now)), Denial::Forged);
+        assert_eq!(denial(agree(&paths, forged, &now)), ApprovalDenial::Forged);
         let mut other = word(&request);
         other.subject.place = "n2".into();
-        assert_eq!(denial(agree(&paths, other, &now)), Denial::OtherSubject);
-        let own = Approval { by: person("alice", Role::Approve), ..word(&request) };
-        assert_eq!(denial(agree(&paths, own, &now)), Denial::Own);
-        let program = Identity { automation: true, ..person("robot", Role::Approve) };
+        assert_eq!(denial(agree(&paths, other, &now)), ApprovalDenial::OtherSubject);
+        let own = Approval { by: person("alice", UserRight::Approve), ..word(&request) };
+        assert_eq!(denial(agree(&paths, own, &now)), ApprovalDenial::Own);
+        let program = VerifiedUser { automation: true, ..person("robot", UserRight::Approve) };
         assert_eq!(
             denial(agree(&paths, Approval { by: program, ..word(&request) }, &now)),
-            Denial::Automation
+            ApprovalDenial::Automation
         );
         assert_eq!(fs::read(path(&paths)).unwrap(), before);
         assert!(agree(&paths, word(&request), &now).is_ok());
@@ -365,26 +382,26 @@ mod tests {
 
     #[test]
     fn an_expired_approval_is_refused_although_a_clock_goes_back() {
-        let Place { _folder, paths } = place();
+        let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
         let after = later(now, LASTS.as_secs() + 1);
-        assert_eq!(denial(agree(&paths, word(&request), &after)), Denial::Expired);
+        assert_eq!(denial(agree(&paths, word(&request), &after)), ApprovalDenial::Expired);
         let back = Clocks { wall: now.wall, ..after };
-        assert_eq!(denial(agree(&paths, word(&request), &back)), Denial::Expired);
+        assert_eq!(denial(agree(&paths, word(&request), &back)), ApprovalDenial::Expired);
         let further = Clocks { wall: now.wall - 600, ..after };
-        assert_eq!(denial(agree(&paths, word(&request), &further)), Denial::ClockSetBack);
+        assert_eq!(denial(agree(&paths, word(&request), &further)), ApprovalDenial::ClockSetBack);
         assert!(protects(&paths, true));
     }
 
     #[test]
     fn a_damaged_file_is_put_aside_and_nothing_in_it_counts() {
-        let Place { _folder, paths } = place();
+        let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
         let whole = fs::read(path(&paths)).unwrap();
         fs::write(path(&paths), &whole[..whole.len() / 2]).unwrap();
-        assert_eq!(denial(agree(&paths, word(&request), &now)), Denial::Forged);
+        assert_eq!(denial(agree(&paths, word(&request), &now)), ApprovalDenial::Forged);
         let aside = fs::read_dir(paths.data_dir.parent().unwrap()).unwrap().flatten();
         let aside: Vec<_> =
             aside.filter(|entry| entry.file_name().to_string_lossy().contains("damaged")).collect();
@@ -395,15 +412,15 @@ mod tests {
     }
 
     #[test]
-    fn what_could_never_be_agreed_to_is_not_noted() {
-        let Place { _folder, paths } = place();
-        let ask = |by: Identity, reason: &str| {
-            denial(ask(&paths, subject(&paths), Level::TwoPerson, by, reason.into()))
+    fn a_request_that_cannot_be_approved_is_not_stored() {
+        let ApprovalFolder { _folder, paths } = place();
+        let ask = |by: VerifiedUser, reason: &str| {
+            denial(ask(&paths, subject(&paths), ApprovalLevel::TwoPerson, by, reason.into()))
         };
-        let nobody = Identity { name: None, ..person("", Role::Operate) };
-        assert_eq!(ask(nobody, "why"), Denial::NobodyAsks);
-        assert_eq!(ask(person("carol", Role::Read), "why"), Denial::MayNotAsk);
-        assert_eq!(ask(person("alice", Role::Operate), " "), Denial::NoReason);
+        let nobody = VerifiedUser { name: None, ..person("", UserRight::Operate) };
+        assert_eq!(ask(nobody, "why"), ApprovalDenial::NobodyAsks);
+        assert_eq!(ask(person("carol", UserRight::Read), "why"), ApprovalDenial::MayNotAsk);
+        assert_eq!(ask(person("alice", UserRight::Operate), " "), ApprovalDenial::NoReason);
         assert!(!path(&paths).exists());
     }
 }

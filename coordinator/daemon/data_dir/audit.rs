@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use api::audit;
-use api::audit::{Act, Head, Verdict};
+use api::audit::{AuditEvent, AuditHead, AuditVerdict};
 use dcs::Lsn;
 
-use crate::data_dir::{Beside, CustodyError, Request, files, purge, restore};
+use crate::data_dir::{DataDirError, PendingCopy, RemovalRequest, files, purge, restore};
 use crate::postgres::files::sync_parent;
-use crate::postgres::{Complete, Paths, Stopped};
+use crate::postgres::{CompleteDataDir, Paths, Stopped};
 
 /// Name of the action that moves the data directory into the quarantine.
 pub const RETIRE: &str = "retire";
@@ -34,7 +34,7 @@ pub fn path(paths: &Paths) -> PathBuf {
 }
 
 /// Returns the text of the audit log, or an empty text if the file does not exist.
-pub fn read(paths: &Paths) -> Result<String, CustodyError> {
+pub fn read(paths: &Paths) -> Result<String, DataDirError> {
     let path = path(paths);
     match fs::read(&path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
@@ -45,12 +45,12 @@ pub fn read(paths: &Paths) -> Result<String, CustodyError> {
 
 /// Appends a line and syncs it. A repetition of the last line is not written again. Returns the
 /// number and the hash of the last line.
-pub fn append(paths: &Paths, act: &Act) -> Result<Head, CustodyError> {
+pub fn append(paths: &Paths, act: &AuditEvent) -> Result<AuditHead, DataDirError> {
     // Lock the file: two lines written at the same time would contain the same previous hash.
     static PEN: Mutex<()> = Mutex::new(());
     let _pen = PEN.lock().unwrap_or_else(PoisonError::into_inner);
     let text = read(paths)?;
-    let Verdict { acts, head, .. } = audit::verify(&text, None);
+    let AuditVerdict { acts, head, .. } = audit::verify(&text, None);
     if acts.last().is_some_and(|last| act.repeats(last)) {
         return Ok(head);
     }
@@ -77,8 +77,8 @@ fn write(path: &Path, line: &str) -> io::Result<()> {
 }
 
 /// Creates an audit record with the current time.
-pub fn act(node: &str, act: &str, paths: &Paths) -> Act {
-    Act {
+pub fn act(node: &str, act: &str, paths: &Paths) -> AuditEvent {
+    AuditEvent {
         at: jiff::Timestamp::now().to_string(),
         node: node.to_owned(),
         act: act.to_owned(),
@@ -92,14 +92,19 @@ pub fn act(node: &str, act: &str, paths: &Paths) -> Act {
 
 /// Moves the data directory into the quarantine. Writes an audit line before and after it, or one
 /// line if it is refused. If the first line cannot be written, the directory is not moved.
-pub fn retire(paths: &Paths, stopped: Stopped, request: Request, act: &Act) -> Result<PathBuf, CustodyError> {
-    let warrant = super::warrant(paths, stopped, request);
+pub fn retire(
+    paths: &Paths,
+    stopped: Stopped,
+    request: RemovalRequest,
+    act: &AuditEvent,
+) -> Result<PathBuf, DataDirError> {
+    let removal_permit = super::removal_permit(paths, stopped, request);
     told(
         paths,
         act,
-        warrant,
+        removal_permit,
         |entry: &PathBuf| place(entry),
-        |warrant| super::retire(warrant).map(|emptied| emptied.entry().to_owned()),
+        |removal_permit| super::retire(removal_permit).map(|emptied| emptied.entry().to_owned()),
     )
 }
 
@@ -107,17 +112,17 @@ pub fn retire(paths: &Paths, stopped: Stopped, request: Request, act: &Act) -> R
 pub fn exchange(
     paths: &Paths,
     stopped: Stopped,
-    request: Request,
-    (beside, complete, floor): (Beside, Complete, Lsn),
-    act: &Act,
-) -> Result<PathBuf, CustodyError> {
-    let warrant = super::warrant(paths, stopped, request);
+    request: RemovalRequest,
+    (beside, complete, floor): (PendingCopy, CompleteDataDir, Lsn),
+    act: &AuditEvent,
+) -> Result<PathBuf, DataDirError> {
+    let removal_permit = super::removal_permit(paths, stopped, request);
     told(
         paths,
         act,
-        warrant,
+        removal_permit,
         |entry: &PathBuf| place(entry),
-        |warrant| super::exchange(warrant, beside, complete, Some(floor)),
+        |removal_permit| super::exchange(removal_permit, beside, complete, Some(floor)),
     )
 }
 
@@ -125,24 +130,24 @@ pub fn exchange(
 pub fn restore(
     paths: &Paths,
     stopped: Stopped,
-    request: Request,
+    request: RemovalRequest,
     (entry, floor): (&Path, Lsn),
-    act: &Act,
-) -> Result<PathBuf, CustodyError> {
-    let warrant = super::warrant(paths, stopped, request);
+    act: &AuditEvent,
+) -> Result<PathBuf, DataDirError> {
+    let removal_permit = super::removal_permit(paths, stopped, request);
     told(
         paths,
         act,
-        warrant,
+        removal_permit,
         |entry: &PathBuf| place(entry),
-        |warrant| restore::restore(warrant, entry, floor),
+        |removal_permit| restore::restore(removal_permit, entry, floor),
     )
 }
 
 /// Deletes an entry of the quarantine, and writes the same audit lines. Returns the freed bytes.
-pub fn purge(paths: &Paths, request: purge::Request, act: &Act) -> Result<u64, CustodyError> {
+pub fn purge(paths: &Paths, request: purge::PurgeRequest, act: &AuditEvent) -> Result<u64, DataDirError> {
     let freed = |bytes: &u64| format!("{bytes} bytes are free");
-    told(paths, act, purge::warrant(paths, request), freed, purge::free)
+    told(paths, act, purge::removal_permit(paths, request), freed, purge::free)
 }
 
 fn place(entry: &Path) -> String {
@@ -151,20 +156,20 @@ fn place(entry: &Path) -> String {
 
 fn told<W, T>(
     paths: &Paths,
-    act: &Act,
-    warrant: Result<W, CustodyError>,
+    act: &AuditEvent,
+    removal_permit: Result<W, DataDirError>,
     say: impl FnOnce(&T) -> String,
-    perform: impl FnOnce(W) -> Result<T, CustodyError>,
-) -> Result<T, CustodyError> {
-    let tell = |outcome: String| append(paths, &Act { outcome, ..act.clone() });
+    perform: impl FnOnce(W) -> Result<T, DataDirError>,
+) -> Result<T, DataDirError> {
+    let tell = |outcome: String| append(paths, &AuditEvent { outcome, ..act.clone() });
     let after = |outcome: String| {
         if let Err(error) = tell(outcome) {
             tracing::error!("the audit lacks the end of an act: {error}");
         }
     };
-    let warrant = warrant.inspect_err(|error| after(format!("refused: {error}")))?;
+    let removal_permit = removal_permit.inspect_err(|error| after(format!("refused: {error}")))?;
     tell("begun".to_owned())?;
-    let done = perform(warrant);
+    let done = perform(removal_permit);
     after(match &done {
         Ok(what) => format!("{DONE}: {}", say(what)),
         Err(error) => format!("failed: {error}"),
@@ -177,13 +182,13 @@ pub fn complete_interrupted(
     paths: &Paths,
     quarantine: &Path,
     me: &str,
-) -> Result<Vec<PathBuf>, CustodyError> {
+) -> Result<Vec<PathBuf>, DataDirError> {
     let ended = super::complete_interrupted(quarantine, paths)?;
     for entry in &ended {
         let outcome = format!("{DONE}: {}", place(entry));
         append(
             paths,
-            &Act { why: "a crash had interrupted it".to_owned(), outcome, ..act(me, RETIRE, paths) },
+            &AuditEvent { why: "a crash had interrupted it".to_owned(), outcome, ..act(me, RETIRE, paths) },
         )?;
     }
     Ok(ended)
@@ -192,7 +197,7 @@ pub fn complete_interrupted(
 /// Logs an error at the start of the daemon if the audit log is damaged.
 pub fn complain(paths: &Paths) {
     match read(paths).map(|text| audit::verify(&text, None)) {
-        Ok(Verdict { breaks, .. }) => {
+        Ok(AuditVerdict { breaks, .. }) => {
             if let Some(first) = breaks.first() {
                 tracing::error!(
                     "the audit {} is not as it was written, {first}; nothing is changed in it: keep a copy, and see \
@@ -210,8 +215,8 @@ pub fn complain(paths: &Paths) {
 mod tests {
     use super::*;
 
-    fn of(outcome: &str, paths: &Paths) -> Act {
-        Act { outcome: outcome.to_owned(), ..act("n1", RETIRE, paths) }
+    fn of(outcome: &str, paths: &Paths) -> AuditEvent {
+        AuditEvent { outcome: outcome.to_owned(), ..act("n1", RETIRE, paths) }
     }
 
     #[test]

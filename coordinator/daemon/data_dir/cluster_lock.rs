@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use config::NodeName;
-use coordinator::data_dir::Turn as Evidence;
-use dcs::{Dcs, Moment, Session};
+use coordinator::data_dir::ClusterLockState;
+use dcs::{Dcs, Moment, StoreSession};
 
 /// Pause before the next attempt if the store cannot be watched.
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// Result of an attempt to take the lock.
 #[derive(Debug, Clone)]
-pub struct Turn {
+pub struct LockAttempt {
     holder: String,
     /// Our lease on the lock. `None` if another member holds the lock.
-    session: Option<Session>,
+    session: Option<StoreSession>,
 }
 
-impl Turn {
+impl LockAttempt {
     /// Waits for the lock, at most for `patience`. After that, returns the name of its holder.
     ///
     /// # Errors
@@ -51,7 +51,7 @@ impl Turn {
                 told = true;
             }
             let ended = async {
-                if let Err(error) = dcs.turn_ends().await {
+                if let Err(error) = dcs.wait_for_lock().await {
                     tracing::debug!(%error, "the end of another member's turn cannot be waited for");
                     tokio::time::sleep(AGAIN).await;
                 }
@@ -63,9 +63,9 @@ impl Turn {
     }
 
     /// Returns the holder and the expiry time of the lock.
-    pub fn evidence(&self) -> Evidence {
+    pub fn evidence(&self) -> ClusterLockState {
         let until = self.session.as_ref().map(|session| session.renewed() + session.ttl());
-        Evidence {
+        ClusterLockState {
             holder: self.holder.clone(),
             is_ours: self.session.is_some(),
             until: until.unwrap_or_default(),

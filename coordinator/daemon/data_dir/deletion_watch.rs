@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::log::CRITICAL;
 use crate::os::timer;
 use crate::postgres::process::Postmaster;
-use crate::postgres::unfinished::{Mark, Work};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{Paths, files, off_loop};
 
 /// Files that every data directory has. Postgres overwrites them in place and never removes them.
@@ -30,7 +30,7 @@ const LARGEST: usize = 64 << 10;
 
 /// The server whose files are watched.
 #[derive(Debug, Clone, Default)]
-struct Watched {
+struct WatchedServer {
     postmaster: Option<Arc<Postmaster>>,
     primary: bool,
 }
@@ -38,7 +38,7 @@ struct Watched {
 /// Watches one data directory until it is dropped.
 #[derive(Debug)]
 pub struct DeletionWatch {
-    of: watch::Sender<Watched>,
+    of: watch::Sender<WatchedServer>,
     pulled: watch::Receiver<u64>,
     _watch: JoinSet<()>,
 }
@@ -46,7 +46,7 @@ pub struct DeletionWatch {
 impl DeletionWatch {
     /// Starts the watch task. It watches no server yet.
     pub fn new(paths: &Paths) -> Self {
-        let (of, told) = watch::channel(Watched::default());
+        let (of, told) = watch::channel(WatchedServer::default());
         let (pull, pulled) = watch::channel(0);
         let mut task = JoinSet::new();
         task.spawn(stand_guard(paths.clone(), told, pull));
@@ -76,13 +76,13 @@ impl DeletionWatch {
     }
 }
 
-async fn stand_guard(paths: Paths, mut of: watch::Receiver<Watched>, pull: watch::Sender<u64>) {
+async fn stand_guard(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull: watch::Sender<u64>) {
     // Keep the deleted files open until another server runs on a complete directory.
     let mut evidence = None;
     loop {
         let postmaster = of.borrow_and_update().postmaster.clone();
         if let Some(postmaster) = postmaster {
-            match Wire::lay(&paths).await {
+            match WatchedFiles::lay(&paths).await {
                 Ok((wire, was_marked)) => {
                     drop(evidence.take());
                     if was_marked {
@@ -116,13 +116,13 @@ async fn stand_guard(paths: Paths, mut of: watch::Receiver<Watched>, pull: watch
 
 /// The watched files, held open, and their inotify events.
 #[derive(Debug)]
-struct Wire {
+struct WatchedFiles {
     paths: [PathBuf; 2],
     open: Arc<[File; 2]>,
     events: AsyncFd<OwnedFd>,
 }
 
-impl Wire {
+impl WatchedFiles {
     /// Starts the watch. Also returns true if the directory was marked as deleted and is complete
     /// again.
     async fn lay(paths: &Paths) -> io::Result<(Self, bool)> {
@@ -141,7 +141,7 @@ impl Wire {
                 inotify::add_watch(&events, file, WatchFlags::ATTRIB | WatchFlags::MOVE_SELF)?;
             }
             inotify::add_watch(&events, &data_dir, WatchFlags::MOVE_SELF)?;
-            let was_marked = missing(&named).is_none() && Work::Vanished.clear(&of)?;
+            let was_marked = missing(&named).is_none() && UnfinishedWork::Vanished.clear(&of)?;
             Ok((open, events, was_marked))
         })
         .await?;
@@ -175,7 +175,7 @@ fn missing(paths: &[PathBuf; 2]) -> Option<&'static str> {
 }
 
 /// Saves the open files, marks the directory if the server is a primary, and logs an error.
-async fn tell(paths: &Paths, wire: &Wire, what: &'static str, primary: bool) {
+async fn tell(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: bool) {
     let (of, open) = (paths.clone(), Arc::clone(&wire.open));
     let saved = off_loop(move || save(&of, &open, what, primary)).await;
     let saved = match saved {
@@ -197,8 +197,8 @@ async fn tell(paths: &Paths, wire: &Wire, what: &'static str, primary: bool) {
 
 fn save(paths: &Paths, open: &[File; 2], what: &str, primary: bool) -> io::Result<()> {
     if primary {
-        let mark = Mark { what: what.to_owned(), ..Mark::default() };
-        Work::Vanished.mark(paths, &mark)?;
+        let mark = UnfinishedMark { what: what.to_owned(), ..UnfinishedMark::default() };
+        UnfinishedWork::Vanished.mark(paths, &mark)?;
     }
     for (file, name) in open.iter().zip(["PG_VERSION", "pg_control"]) {
         let mut bytes = vec![0; LARGEST];

@@ -6,27 +6,27 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use config::Arguments;
+use config::ToolArguments;
 use coordinator::RemovalReason;
-use coordinator::data_dir::Refusal;
+use coordinator::data_dir::RemovalRefusal;
 use dcs::Lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::permit::{RemovalPermit, lock};
-use crate::data_dir::quarantine::{Move, Ticket, forget, make_private, planned, record};
+use crate::data_dir::quarantine::{PlannedMove, Ticket, forget, make_private, planned, record};
 use crate::data_dir::rename::{exchange as swap, is_mount_point, lasting, rename};
 use crate::data_dir::test_hooks::reached;
-use crate::data_dir::{CustodyError, files, test_hooks};
+use crate::data_dir::{DataDirError, files, test_hooks};
 use crate::postgres::paths::outside_links;
-use crate::postgres::unfinished::{Mark, Work};
-use crate::postgres::{Complete, Paths};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use crate::postgres::{CompleteDataDir, Paths};
 
 /// Folder in the quarantine where copies are made.
 const INCOMING: &str = "incoming";
 
 /// The directory that replaces the data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Renewal {
+pub(super) struct ReplacementDir {
     /// Path of the copy. During the exchange, the old directory has this name for a moment.
     pub(super) incoming: PathBuf,
     /// File system and inode of the copy. After a crash they identify the directory.
@@ -41,13 +41,13 @@ pub(super) struct Renewal {
 
 /// A ticket, and the directory in which the new copy is made.
 #[derive(Debug)]
-pub struct Beside {
+pub struct PendingCopy {
     entry: PathBuf,
     ticket: Ticket,
     path: PathBuf,
 }
 
-impl Beside {
+impl PendingCopy {
     /// The directory for the new copy.
     pub fn path(&self) -> &Path {
         &self.path
@@ -56,7 +56,7 @@ impl Beside {
 
 /// Returns why a copy cannot replace this directory: it is a mount point, or parts of it lie
 /// elsewhere.
-pub fn cannot_be_exchanged(paths: &Paths, options: &Arguments) -> io::Result<Option<&'static str>> {
+pub fn cannot_be_exchanged(paths: &Paths, options: &ToolArguments) -> io::Result<Option<&'static str>> {
     if is_mount_point(&paths.data_dir) {
         return Ok(Some("it is a mount point"));
     }
@@ -74,10 +74,10 @@ pub fn prepare(
     quarantine: &Path,
     grounds: RemovalReason,
     why: &str,
-) -> Result<Beside, CustodyError> {
+) -> Result<PendingCopy, DataDirError> {
     {
         // A cancelled task may still be about to exchange. It then holds this lock.
-        let _lock = lock(&paths.data_dir).ok_or(CustodyError::Refused(Refusal::LockedByOthers))?;
+        let _lock = lock(&paths.data_dir).ok_or(DataDirError::Refused(RemovalRefusal::LockedByOthers))?;
         super::complete_interrupted(quarantine, paths)?;
     }
     let now = jiff::Timestamp::now();
@@ -87,7 +87,7 @@ pub fn prepare(
         make_private(directory)?;
     }
     let (system, inode) = lasting(&path).map_err(files("examining", &path))?;
-    let renewal = Renewal { incoming: path.clone(), system, inode, floor: None, exchanging: false };
+    let renewal = ReplacementDir { incoming: path.clone(), system, inode, floor: None, exchanging: false };
     let ticket = Ticket {
         at: now.to_string(),
         why: why.to_owned(),
@@ -99,44 +99,44 @@ pub fn prepare(
     };
     record(&entry, &ticket)?;
     reached("ticket");
-    Ok(Beside { entry, ticket, path })
+    Ok(PendingCopy { entry, ticket, path })
 }
 
 /// Exchanges the data directory and the copy. Returns the quarantine entry with the old directory.
 #[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
 pub fn exchange(
-    warrant: RemovalPermit,
-    beside: Beside,
-    complete: Complete,
+    removal_permit: RemovalPermit,
+    beside: PendingCopy,
+    complete: CompleteDataDir,
     floor: Option<Lsn>,
-) -> Result<PathBuf, CustodyError> {
-    let Beside { entry, mut ticket, path } = beside;
+) -> Result<PathBuf, DataDirError> {
+    let PendingCopy { entry, mut ticket, path } = beside;
     let made = ticket.renewal.as_ref().map(|renewal| (renewal.system, renewal.inode));
-    if complete.directory() != path || lasting(&path).ok() != made || warrant.evidence.copy.is_none() {
-        return Err(CustodyError::NotOurs { path });
+    if complete.directory() != path || lasting(&path).ok() != made || removal_permit.evidence.copy.is_none() {
+        return Err(DataDirError::NotOurs { path });
     }
     drop(complete);
-    warrant.still_holds()?;
+    removal_permit.still_holds()?;
     reached("warrant");
-    ticket.evidence = format!("{:?}", warrant.evidence);
-    ticket.system_id = warrant.evidence.directory.system_id.map(|id| id.to_string());
+    ticket.evidence = format!("{:?}", removal_permit.evidence);
+    ticket.system_id = removal_permit.evidence.directory.system_id.map(|id| id.to_string());
     // Record the directory that was checked now. Another one may have stood there when the copy
     // began.
-    ticket.moves = vec![planned(&warrant.paths.data_dir, &entry.join("data"))?];
+    ticket.moves = vec![planned(&removal_permit.paths.data_dir, &entry.join("data"))?];
     if let Some(renewal) = &mut ticket.renewal {
         renewal.floor = floor.map(|floor| floor.0);
         renewal.exchanging = true;
     }
     record(&entry, &ticket)?;
     reached("journal");
-    perform(&entry, &mut ticket, &warrant.paths)?;
+    perform(&entry, &mut ticket, &removal_permit.paths)?;
     test_hooks::forget(&entry)?;
     Ok(entry)
 }
 
 /// After a crash, completes an exchange that has begun; otherwise removes the copy. Returns true if
 /// the copy is in place.
-pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result<bool, CustodyError> {
+pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result<bool, DataDirError> {
     let (Some(renewal), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
         return Ok(false);
     };
@@ -156,16 +156,16 @@ pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result
 }
 
 /// Returns the directory that replaces the old one: a new copy or a quarantine entry.
-fn incoming(ticket: &Ticket) -> Option<Renewal> {
+fn incoming(ticket: &Ticket) -> Option<ReplacementDir> {
     ticket.renewal.as_ref().or(ticket.restoration.as_ref()).cloned()
 }
 
-fn id(of: &Move) -> (u64, u64) {
+fn id(of: &PlannedMove) -> (u64, u64) {
     (of.system, of.inode)
 }
 
 /// Does the remaining steps. The inodes show which steps are done.
-pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result<(), CustodyError> {
+pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result<(), DataDirError> {
     let (Some(new), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
         return Ok(());
     };
@@ -186,7 +186,7 @@ pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Resul
     }
     reached("aside");
     if lasting(&old.from).ok() != copy || lasting(&old.to).ok() != Some(id(&old)) {
-        return Err(CustodyError::NotOurs { path: old.from });
+        return Err(DataDirError::NotOurs { path: old.from });
     }
     mark(paths, new.floor, ticket.restoration.is_some())?;
     reached("marked");
@@ -198,27 +198,28 @@ pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Resul
 }
 
 /// Leaves a mark beside the data directory that it was replaced.
-pub(super) fn mark(paths: &Paths, floor: Option<u64>, restored: bool) -> Result<(), CustodyError> {
+pub(super) fn mark(paths: &Paths, floor: Option<u64>, restored: bool) -> Result<(), DataDirError> {
     let what = "another directory, until it has passed the position of the one before".to_owned();
-    let mark = Mark { what, floor, done: true, restored, log: None };
-    let marked = Work::Rewind.mark(paths, &mark).and_then(|()| Work::Bootstrap.clear(paths));
+    let mark = UnfinishedMark { what, floor, done: true, restored, log: None };
+    let marked =
+        UnfinishedWork::Rewind.mark(paths, &mark).and_then(|()| UnfinishedWork::Bootstrap.clear(paths));
     marked.map(drop).map_err(files("marking", &paths.data_dir))
 }
 
 /// Removes our unfinished copy and its ticket. Renames the copy first and then checks the inode, so
 /// that another directory with the same name is not removed.
-fn discard(entry: &Path, renewal: &Renewal) -> Result<(), CustodyError> {
+fn discard(entry: &Path, renewal: &ReplacementDir) -> Result<(), DataDirError> {
     let path = &renewal.incoming;
     let doomed = path.with_extension("unfinished");
     let ours = |at: &Path| lasting(at).ok() == Some((renewal.system, renewal.inode));
     if lasting(path).is_ok() {
         if !ours(path) {
-            return Err(CustodyError::NotOurs { path: path.clone() });
+            return Err(DataDirError::NotOurs { path: path.clone() });
         }
         rename(path, &doomed).map_err(files("giving up", path))?;
         if !ours(&doomed) {
             rename(&doomed, path).map_err(files("putting back", path))?;
-            return Err(CustodyError::NotOurs { path: path.clone() });
+            return Err(DataDirError::NotOurs { path: path.clone() });
         }
     }
     if ours(&doomed) {
@@ -241,7 +242,7 @@ mod tests {
     use crate::data_dir::complete_interrupted;
 
     /// Creates a data directory and a complete copy beside it.
-    fn begun() -> (tempfile::TempDir, Paths, Beside) {
+    fn begun() -> (tempfile::TempDir, Paths, PendingCopy) {
         let dir = tempfile::Builder::new().prefix("data-dir").tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
         fs::create_dir(&paths.data_dir).unwrap();
@@ -252,7 +253,7 @@ mod tests {
         (dir, paths, beside)
     }
 
-    fn plan(beside: &mut Beside) {
+    fn plan(beside: &mut PendingCopy) {
         let renewal = beside.ticket.renewal.as_mut().unwrap();
         (renewal.exchanging, renewal.floor) = (true, Some(77));
         record(&beside.entry, &beside.ticket).unwrap();
@@ -262,23 +263,23 @@ mod tests {
         fs::read_to_string(paths.data_dir.join("PG_VERSION")).unwrap()
     }
 
-    fn completed(paths: &Paths, beside: &Beside) {
+    fn completed(paths: &Paths, beside: &PendingCopy) {
         let quarantine = paths.beside(".quarantine");
         assert_eq!(complete_interrupted(&quarantine, paths).unwrap(), std::slice::from_ref(&beside.entry));
         assert_eq!(stands(paths), "new");
         assert_eq!(fs::read_to_string(beside.entry.join("data/PG_VERSION")).unwrap(), "old");
-        let mark = Work::Rewind.read(paths).unwrap().unwrap();
+        let mark = UnfinishedWork::Rewind.read(paths).unwrap().unwrap();
         assert_eq!((mark.floor, mark.done), (Some(77), true));
         // A second run finds nothing to do.
         assert!(complete_interrupted(&quarantine, paths).unwrap().is_empty());
         assert!(!beside.path.exists());
     }
 
-    fn given_up(paths: &Paths, beside: &Beside) {
+    fn given_up(paths: &Paths, beside: &PendingCopy) {
         assert!(complete_interrupted(&paths.beside(".quarantine"), paths).unwrap().is_empty());
         assert_eq!(stands(paths), "old");
         assert!(!beside.path.exists() && !beside.entry.exists());
-        assert!(Work::Rewind.read(paths).unwrap().is_none());
+        assert!(UnfinishedWork::Rewind.read(paths).unwrap().is_none());
     }
 
     /// Tests each state in which a crash can leave the disk.
@@ -308,7 +309,7 @@ mod tests {
 
     /// A damaged ticket or a directory with another inode must not lead to any change.
     #[test]
-    fn what_is_not_ours_stays() {
+    fn foreign_directories_stay() {
         let (_dir, paths, beside) = begun();
         let ticket = beside.entry.join("ticket.json");
         let text = fs::read_to_string(&ticket).unwrap();
@@ -320,7 +321,7 @@ mod tests {
         // unfinished.
         assert!(swap(&beside.path, &paths.data_dir).unwrap());
         let error = complete_interrupted(&paths.beside(".quarantine"), &paths).unwrap_err();
-        assert!(matches!(error, CustodyError::NotOurs { .. }), "{error}");
+        assert!(matches!(error, DataDirError::NotOurs { .. }), "{error}");
         assert_eq!(fs::read_to_string(beside.path.join("PG_VERSION")).unwrap(), "old");
     }
 }

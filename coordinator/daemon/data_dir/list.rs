@@ -10,11 +10,11 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use crate::data_dir::{CustodyError, files, wal_backup};
+use crate::data_dir::{DataDirError, files, wal_backup};
 
 /// One entry of the quarantine.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Found {
+pub struct QuarantineEntry {
     /// Name of its folder.
     pub name: String,
     /// `retired`, `snapshot`, `fork`, `outside`, `copying`, `incoming`, `unfinished`, `purging`, `damaged` or `unknown`.
@@ -27,7 +27,7 @@ pub struct Found {
 }
 
 /// Returns all entries, sorted by name and therefore by time.
-pub fn list(quarantine: &Path) -> Result<Vec<Found>, CustodyError> {
+pub fn list(quarantine: &Path) -> Result<Vec<QuarantineEntry>, DataDirError> {
     let entries = match fs::read_dir(quarantine) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -54,7 +54,7 @@ pub fn list(quarantine: &Path) -> Result<Vec<Found>, CustodyError> {
 pub fn sizes(
     quarantine: &Path,
     known: &BTreeMap<String, u64>,
-) -> Result<BTreeMap<String, u64>, CustodyError> {
+) -> Result<BTreeMap<String, u64>, DataDirError> {
     let passing = ["copying", "incoming", "unfinished", "purging"];
     let mut sizes = BTreeMap::new();
     for found in list(quarantine)?.into_iter().filter(|found| !passing.contains(&found.kind)) {
@@ -67,11 +67,11 @@ pub fn sizes(
     Ok(sizes)
 }
 
-fn look(path: &Path, name: &str) -> Found {
+fn look(path: &Path, name: &str) -> QuarantineEntry {
     let is_folder = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
     let has_data = is_folder(&path.join("data"));
     let summary = fs::read_to_string(path.join("summary")).ok();
-    let found = |kind, problem: Option<&str>, ticket| Found {
+    let found = |kind, problem: Option<&str>, ticket| QuarantineEntry {
         problem: problem.map(str::to_owned),
         name: name.to_owned(),
         kind,
@@ -139,7 +139,7 @@ fn outside<'a>(ticket: &'a Map<String, Value>, entry: &Path) -> impl Iterator<It
     places.filter(move |place| !place.starts_with(entry) && place.is_dir())
 }
 
-impl Found {
+impl QuarantineEntry {
     /// The entry as a row of the list.
     pub fn row(&self) -> Value {
         let text = |key: &str| self.ticket.get(key).cloned().unwrap_or_default();
@@ -155,7 +155,7 @@ impl Found {
 
     /// Returns the bytes on disk and the number of files, including parts outside of the
     /// quarantine.
-    fn size(&self, quarantine: &Path) -> Result<(u64, u64), CustodyError> {
+    fn size(&self, quarantine: &Path) -> Result<(u64, u64), DataDirError> {
         let path = quarantine.join(&self.name);
         // On btrfs a data directory is a subvolume, which has its own device number.
         let data = path.join("data");
@@ -171,7 +171,7 @@ impl Found {
     }
 
     /// Returns all details of an entry. Reads the whole tree to measure its size.
-    pub fn details(&self, quarantine: &Path) -> Result<Value, CustodyError> {
+    pub fn details(&self, quarantine: &Path) -> Result<Value, DataDirError> {
         let (bytes, number) = self.size(quarantine)?;
         let mut all = self.row();
         if let Some(all) = all.as_object_mut() {
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_whole_half_there_damaged_or_strange_is_told_as_such() {
+    fn complete_partial_damaged_and_unknown_entries_are_listed_as_such() {
         let folder = tempfile::tempdir().unwrap();
         let quarantine = folder.path();
         assert_eq!(list(&quarantine.join("none")).unwrap(), vec![]);

@@ -23,35 +23,35 @@ mod wal_backup;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use cluster_lock::Turn;
-pub use exchange::{Beside, cannot_be_exchanged, exchange, prepare};
-pub use new_copy::{Incoming, discard_leftovers, install, is_empty, make_room};
+pub use cluster_lock::LockAttempt;
+pub use exchange::{PendingCopy, cannot_be_exchanged, exchange, prepare};
+pub use new_copy::{NewDataDir, discard_leftovers, install, is_empty, make_room};
 pub use outside::free_places;
 pub use permit::{
-    Request, Space, may_repair, note_restored_backup, note_tested_backup, untested_backup, warrant,
-    would_agree,
+    RemovalRequest, RequiredSpace, check_without_stopping, may_repair, note_restored_backup,
+    note_tested_backup, removal_permit, untested_backup,
 };
 pub use quarantine::{admit, complete_interrupted, retire};
-pub use rename::{are_near, can_exchange, free_space, identity};
+pub use rename::{can_exchange, free_space, identity, same_file_system};
 pub use test_hooks::reached;
-pub use wal_backup::{WalBackup, capsule, out_of_reach, resume};
+pub use wal_backup::{WalBackup, out_of_reach, resume, saved_wal};
 
 use std::io;
 use std::path::PathBuf;
 
-use coordinator::data_dir::{Obstacle, Refusal};
+use coordinator::data_dir::{PurgeObstacle, RemovalRefusal};
 
 use crate::postgres::process::ProcessError;
 
 /// Why a directory was not moved or deleted.
 #[derive(Debug, thiserror::Error)]
-pub enum CustodyError {
+pub enum DataDirError {
     /// A safety check refused to move the data directory.
     #[error("{0}")]
-    Refused(Refusal),
+    Refused(RemovalRefusal),
     /// A safety check refused to use or delete an entry of the quarantine.
     #[error("{0}")]
-    Kept(Obstacle),
+    Kept(PurgeObstacle),
     /// The permit has expired.
     #[error("the warrant for moving {} aside has expired; it is tried again with fresh evidence", path.display())]
     Expired {
@@ -105,7 +105,7 @@ pub enum CustodyError {
     },
 }
 
-pub(crate) fn files(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> CustodyError {
+pub(crate) fn files(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.into();
-    move |source| CustodyError::Files { what, path, source }
+    move |source| DataDirError::Files { what, path, source }
 }

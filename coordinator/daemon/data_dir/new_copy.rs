@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::rename::{identity, is_noted, is_top, rename, rename_contents};
-use crate::data_dir::{CustodyError, files, outside};
+use crate::data_dir::{DataDirError, files, outside};
 use crate::postgres::process::ProcessError;
-use crate::postgres::unfinished::{Mark, Work};
-use crate::postgres::{Complete, Found, Paths, paths, process};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use crate::postgres::{CompleteDataDir, FoundProcesses, Paths, paths, process};
 
 /// Folder for a new directory inside of the data directory, used if that is a mount point or a
 /// link.
@@ -22,11 +22,11 @@ const TEMPORARY: &str = "pgsql_tmp";
 
 /// An empty directory for initdb or a clone, on the same file system as the data directory.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct NewDataDir {
     path: PathBuf,
 }
 
-impl Incoming {
+impl NewDataDir {
     /// The directory to fill.
     pub fn path(&self) -> &Path {
         &self.path
@@ -34,7 +34,7 @@ impl Incoming {
 
     /// Notes empty directories outside of it that will be filled. They are emptied again if the
     /// work is interrupted.
-    pub fn reserve(&self, places: &[PathBuf]) -> Result<(), CustodyError> {
+    pub fn reserve(&self, places: &[PathBuf]) -> Result<(), DataDirError> {
         let lines: String = places.iter().map(|place| format!("{}\n", place.display())).collect();
         write_note(&self.path, &lines).map_err(files("noting the places of", &self.path))
     }
@@ -91,9 +91,9 @@ fn note(place: &Path) -> PathBuf {
 
 /// Creates an empty directory to work in. First removes what our own interrupted work left. Fails
 /// if the data directory is not empty.
-pub fn make_room(paths: &Paths) -> Result<Incoming, CustodyError> {
+pub fn make_room(paths: &Paths) -> Result<NewDataDir, DataDirError> {
     if !is_empty(paths).map_err(files("reading", &paths.data_dir))? {
-        return Err(CustodyError::Occupied { path: paths.data_dir.clone() });
+        return Err(DataDirError::Occupied { path: paths.data_dir.clone() });
     }
     discard_leftovers(paths)?;
     let path = place(paths);
@@ -106,27 +106,27 @@ pub fn make_room(paths: &Paths) -> Result<Incoming, CustodyError> {
         write_note(&path, "")
     };
     make().map_err(files("making", &path))?;
-    Ok(Incoming { path })
+    Ok(NewDataDir { path })
 }
 
 /// Removes what our own interrupted initdb or clone left. Fails if another directory is at that
 /// path.
-pub fn discard_leftovers(paths: &Paths) -> Result<(), CustodyError> {
+pub fn discard_leftovers(paths: &Paths) -> Result<(), DataDirError> {
     places(paths).iter().try_for_each(|path| discard(paths, path))
 }
 
-fn discard(paths: &Paths, path: &Path) -> Result<(), CustodyError> {
+fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
     let found = match identity(path) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(files("examining", path)(error)),
     };
     if !is_noted(&note(path), found) {
-        return Err(CustodyError::NotOurs { path: path.to_owned() });
+        return Err(DataDirError::NotOurs { path: path.to_owned() });
     }
     let mut there = paths.clone();
     path.clone_into(&mut there.data_dir);
-    if !matches!(process::find(&there)?, Found::Nothing(_)) {
+    if !matches!(process::find(&there)?, FoundProcesses::Nothing(_)) {
         return Err(ProcessError::Alive { pids: Vec::new() }.into());
     }
     // If a data directory exists by now, these places may belong to it.
@@ -157,29 +157,32 @@ fn places_outside(path: &Path) -> Vec<PathBuf> {
 
 /// Moves a complete directory to the path of the data directory. Fails without any change if that
 /// path is not empty.
-pub fn install(paths: &Paths, incoming: Incoming, complete: Complete) -> Result<(), CustodyError> {
-    let Incoming { path } = incoming;
+pub fn install(paths: &Paths, incoming: NewDataDir, complete: CompleteDataDir) -> Result<(), DataDirError> {
+    let NewDataDir { path } = incoming;
     if complete.directory() != path {
-        return Err(CustodyError::NotOurs { path: complete.directory().to_owned() });
+        return Err(DataDirError::NotOurs { path: complete.directory().to_owned() });
     }
     drop(complete);
     if !is_empty(paths).map_err(files("reading", &paths.data_dir))? {
-        return Err(CustodyError::Occupied { path: paths.data_dir.clone() });
+        return Err(DataDirError::Occupied { path: paths.data_dir.clone() });
     }
     let exchange = || {
         if path.starts_with(&paths.data_dir) {
             // A mount point is often readable by all users, which Postgres refuses.
             fs::set_permissions(&paths.data_dir, fs::metadata(&path)?.permissions())?;
             // Mark it as unfinished meanwhile: after a crash, only a part of the files is there.
-            let is_marked = Work::Bootstrap.read(paths)?.is_some();
+            let is_marked = UnfinishedWork::Bootstrap.read(paths)?.is_some();
             if !is_marked {
-                Work::Bootstrap.mark(paths, &Mark { what: "a new copy".into(), ..Mark::default() })?;
+                UnfinishedWork::Bootstrap.mark(
+                    paths,
+                    &UnfinishedMark { what: "a new copy".into(), ..UnfinishedMark::default() },
+                )?;
             }
             // Move PG_VERSION last: without it, the directory is not recognised as a data
             // directory.
             rename_contents(&path, &paths.data_dir, &[], "PG_VERSION")?;
             if !is_marked {
-                Work::Bootstrap.clear(paths)?;
+                UnfinishedWork::Bootstrap.clear(paths)?;
             }
             remove_empty(&path)?;
             crate::postgres::files::remove(&note(&path)).map(drop)

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use crate::data_dir::quarantine::{Ticket, make_private, planned, record};
 use crate::data_dir::rename::{is_mount_point, rename};
-use crate::data_dir::{CustodyError, files};
+use crate::data_dir::{DataDirError, files};
 use crate::postgres::paths::{beside, outside_links, users};
 use crate::postgres::process::ProcessError;
-use crate::postgres::{Found, Paths, process};
+use crate::postgres::{FoundProcesses, Paths, process};
 
 /// Returns true if another data directory links to this place.
 pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
@@ -30,15 +30,15 @@ pub fn free_places(
     paths: &Paths,
     quarantine: &Path,
     places: &[PathBuf],
-) -> Result<Vec<PathBuf>, CustodyError> {
+) -> Result<Vec<PathBuf>, DataDirError> {
     let is_taken = |place: &&PathBuf| fs::read_dir(place).is_ok_and(|mut all| all.next().is_some());
     let mut moved = Vec::new();
     for place in places.iter().filter(is_taken) {
         let was_ours = users(place).contains(&paths.data_dir) && !is_used_by_others(paths, place);
         if !was_ours || is_mount_point(place) {
-            return Err(CustodyError::InTheWay { path: place.clone() });
+            return Err(DataDirError::InTheWay { path: place.clone() });
         }
-        if !matches!(process::find(paths)?, Found::Nothing(_)) {
+        if !matches!(process::find(paths)?, FoundProcesses::Nothing(_)) {
             return Err(ProcessError::Alive { pids: Vec::new() }.into());
         }
         moved.push(move_aside(quarantine, place)?);
@@ -46,7 +46,7 @@ pub fn free_places(
     Ok(moved)
 }
 
-fn move_aside(quarantine: &Path, place: &Path) -> Result<PathBuf, CustodyError> {
+fn move_aside(quarantine: &Path, place: &Path) -> Result<PathBuf, DataDirError> {
     let now = jiff::Timestamp::now();
     let label = format!("{}-outside", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let (entry, aside) = (quarantine.join(&label), beside(place, &format!(".retired-{label}")));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_data_directory_left_elsewhere_is_moved_aside_whole() {
+    fn outside_parts_of_a_lost_data_directory_are_quarantined() {
         let (_dir, paths, places) = lost();
         let quarantine = paths.beside(".quarantine");
         let moved = free_places(&paths, &quarantine, &places).unwrap();
@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn what_another_server_may_use_stays() {
+    fn parts_that_another_server_may_use_stay() {
         let (dir, paths, places) = lost();
         let quarantine = paths.beside(".quarantine");
         let refused = |place: &PathBuf| {
             let error = free_places(&paths, &quarantine, std::slice::from_ref(place)).unwrap_err();
-            assert!(matches!(&error, CustodyError::InTheWay { path } if path == place), "{error}");
+            assert!(matches!(&error, DataDirError::InTheWay { path } if path == place), "{error}");
             assert!(place.join("000000010000000000000003").exists());
         };
         // Another data directory on this host links there, or there is no note.

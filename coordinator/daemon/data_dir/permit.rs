@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use coordinator::data_dir as judgement;
 use coordinator::data_dir::{
-    Backup, Content, Copy, Directory, Evidence, Kind, Leadership, Permission, Registered, Room, Usage,
+    BackupCopy, DataDirEvidence, DataDirUsage, Evidence, LeaderEvidence, PathKind, RegisteredCluster,
+    RemovalSettings, SpaceEvidence, VerifiedCopy, WalEvidence,
 };
 use dcs::{Lsn, Moment, SystemId, Timeline};
 use fencing::test_faults;
@@ -18,12 +19,12 @@ use fencing::test_faults::Safety;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::rename::{are_near, free_space, identity, is_mount_point, lasting};
-use crate::data_dir::{CustodyError, Turn};
+use crate::data_dir::rename::{free_space, identity, is_mount_point, lasting, same_file_system};
+use crate::data_dir::{DataDirError, LockAttempt};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::files::write;
 use crate::postgres::process::PidFile;
-use crate::postgres::{Found, Paths, Stopped, controldata, paths, process};
+use crate::postgres::{FoundProcesses, Paths, Stopped, controldata, paths, process};
 
 /// Time after which a permit expires.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -91,7 +92,7 @@ const KNOWN_ENDS: [&str; 6] = [".conf", ".pem", ".crt", ".key", ".crl", ".csr"];
 
 /// A request for a permit, with the evidence that only the caller has.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct RemovalRequest {
     /// Path of the quarantine. Default: beside the data directory, with `.quarantine` appended to
     /// its name.
     pub quarantine: PathBuf,
@@ -99,49 +100,53 @@ pub struct Request {
     pub identity_when_decided: Option<(u64, u64)>,
     /// The leader: two linearizable reads of the leader key, and one answer of the leader between
     /// them.
-    pub leadership: Option<Leadership>,
+    pub leadership: Option<LeaderEvidence>,
     /// The verified copy that replaces the data directory, if there is one.
-    pub copy: Option<Copy>,
+    pub copy: Option<VerifiedCopy>,
     /// The cluster-wide lock: one member at a time moves or deletes a data directory.
-    pub turn: Option<Turn>,
+    pub turn: Option<LockAttempt>,
     /// What the directory contains, and the timeline history of the leader.
-    pub content: Option<Content>,
+    pub content: Option<WalEvidence>,
     /// Disk space for the new copy, and space that must stay free. `None` if unknown.
-    pub space: Option<Space>,
+    pub space: Option<RequiredSpace>,
     /// What the store contains about the cluster.
-    pub registered: Option<Registered>,
+    pub registered: Option<RegisteredCluster>,
     /// Names in the data directory that the server's parameters use (`named`).
     pub known_names: Vec<OsString>,
     /// The reason for the removal, and what the configuration allows.
-    pub permission: Permission,
+    pub permission: RemovalSettings,
     /// Who asked for it and why. The text is written to the ticket.
     pub why: String,
 }
 
 /// Disk space that is needed in the quarantine, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Space {
+pub struct RequiredSpace {
     /// Space for the copy. 0 after the copy is complete.
     pub needed: u64,
     /// Space that must stay free.
     pub reserve: u64,
 }
 
-/// Proof that one directory may be moved to the quarantine now. Only `warrant` creates it, it can
+/// Proof that one directory may be moved to the quarantine now. Only `removal_permit` creates it, it can
 /// be used once, and it expires after 30 seconds.
 #[derive(Debug)]
 pub struct RemovalPermit {
     pub(super) paths: Paths,
-    pub(super) request: Request,
+    pub(super) request: RemovalRequest,
     pub(super) evidence: Evidence,
     pub(super) until: Moment,
     /// Lock on the data directory, held until it is moved.
-    _lock: Option<Lock>,
+    _lock: Option<DirectoryLock>,
 }
 
 /// Collects fresh evidence and checks it. Consumes `stopped`, so that after a refusal the caller
 /// must check again that Postgres is stopped.
-pub fn warrant(paths: &Paths, stopped: Stopped, request: Request) -> Result<RemovalPermit, CustodyError> {
+pub fn removal_permit(
+    paths: &Paths,
+    stopped: Stopped,
+    request: RemovalRequest,
+) -> Result<RemovalPermit, DataDirError> {
     let lock = lock(&paths.data_dir);
     let seen = (stopped.data_dir() == paths.data_dir).then(|| stopped.seen());
     drop(stopped);
@@ -151,32 +156,36 @@ pub fn warrant(paths: &Paths, stopped: Stopped, request: Request) -> Result<Remo
 }
 
 /// Checks whether a permit would be granted, without stopping the server.
-pub fn would_agree(paths: &Paths, request: &Request) -> Result<(), CustodyError> {
+pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDirError> {
     let mut evidence = gather(paths, request, None, true);
-    evidence.usage = Usage { nobody_seen: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
+    evidence.usage =
+        DataDirUsage { nobody_seen: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
     // The cluster-wide lock is only taken for the removal itself.
-    evidence.turn =
-        Some(judgement::Turn { holder: String::new(), is_ours: true, until: evidence.now + LIFETIME });
+    evidence.turn = Some(judgement::ClusterLockState {
+        holder: String::new(),
+        is_ours: true,
+        until: evidence.now + LIFETIME,
+    });
     judged(&evidence)
 }
 
 /// Checks whether `pg_rewind` may overwrite data that only this directory has. That data is copied
 /// first.
-pub fn may_repair(paths: &Paths, request: &Request) -> Result<(), CustodyError> {
+pub fn may_repair(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDirError> {
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::judge_repair(&gather(paths, request, None, true)).map_err(CustodyError::Refused)
+    judgement::judge_repair(&gather(paths, request, None, true)).map_err(DataDirError::Refused)
 }
 
 impl RemovalPermit {
     /// Collects and checks the local evidence again, immediately before the move.
-    pub(super) fn still_holds(&self) -> Result<(), CustodyError> {
+    pub(super) fn still_holds(&self) -> Result<(), DataDirError> {
         if Moment::now() > self.until {
-            return Err(CustodyError::Expired { path: self.paths.data_dir.clone() });
+            return Err(DataDirError::Expired { path: self.paths.data_dir.clone() });
         }
         let seen = match process::find(&self.paths)? {
-            Found::Nothing(stopped) => Some(stopped.seen()),
+            FoundProcesses::Nothing(stopped) => Some(stopped.seen()),
             _ => None,
         };
         let mut now = gather(&self.paths, &self.request, seen, self._lock.is_some());
@@ -186,16 +195,16 @@ impl RemovalPermit {
     }
 }
 
-fn judged(evidence: &Evidence) -> Result<(), CustodyError> {
+fn judged(evidence: &Evidence) -> Result<(), DataDirError> {
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::judge(evidence).map_err(CustodyError::Refused)
+    judgement::judge(evidence).map_err(DataDirError::Refused)
 }
 
-fn gather(paths: &Paths, request: &Request, nobody_seen: Option<Moment>, locked: bool) -> Evidence {
+fn gather(paths: &Paths, request: &RemovalRequest, nobody_seen: Option<Moment>, locked: bool) -> Evidence {
     let at = Moment::now();
-    let directory = Directory {
+    let directory = DataDirEvidence {
         at,
         path: paths.data_dir.display().to_string(),
         kind: kind(&paths.data_dir),
@@ -206,21 +215,21 @@ fn gather(paths: &Paths, request: &Request, nobody_seen: Option<Moment>, locked:
             .is_ok_and(|text| text.trim().parse::<f32>().is_ok()),
         system_id: controldata::head(&paths.data_dir).map(|head| head.system_id),
         unknown_names: unknown_names(paths, &request.known_names),
-        quarantine_is_near: are_near(&request.quarantine.join("entry"), &paths.data_dir)
+        quarantine_is_near: same_file_system(&request.quarantine.join("entry"), &paths.data_dir)
             && !is_mount_point(&request.quarantine)
             // A directory cannot be moved into itself, but the content of a mount point can.
             && (!request.quarantine.starts_with(&paths.data_dir) || is_mount_point(&paths.data_dir)),
     };
-    let pid_file_alive =
-        PidFile::read(&paths.pid_file()).is_some() && !matches!(process::find(paths), Ok(Found::Nothing(_)));
+    let pid_file_alive = PidFile::read(&paths.pid_file()).is_some()
+        && !matches!(process::find(paths), Ok(FoundProcesses::Nothing(_)));
     let room = request.space.and_then(|space| room(&request.quarantine, space));
     Evidence {
         now: Moment::now(),
         directory,
-        usage: Usage { nobody_seen, pid_file_alive, locked_by_us: locked },
+        usage: DataDirUsage { nobody_seen, pid_file_alive, locked_by_us: locked },
         leadership: request.leadership.clone(),
         copy: request.copy.clone(),
-        turn: request.turn.as_ref().map(Turn::evidence),
+        turn: request.turn.as_ref().map(LockAttempt::evidence),
         content: request.content.clone(),
         room,
         registered: request.registered,
@@ -228,21 +237,21 @@ fn gather(paths: &Paths, request: &Request, nobody_seen: Option<Moment>, locked:
     }
 }
 
-fn room(quarantine: &Path, space: Space) -> Option<Room> {
+fn room(quarantine: &Path, space: RequiredSpace) -> Option<SpaceEvidence> {
     let at = Moment::now();
     let free = free_space(quarantine).ok()?;
-    Some(Room { at, free, needed: space.needed, reserve: space.reserve })
+    Some(SpaceEvidence { at, free, needed: space.needed, reserve: space.reserve })
 }
 
-fn kind(path: &Path) -> Kind {
+fn kind(path: &Path) -> PathKind {
     let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     if !path.is_absolute() || !is_plain {
-        return Kind::Relative;
+        return PathKind::Relative;
     }
     match fs::symlink_metadata(path) {
-        Ok(meta) if meta.is_symlink() => Kind::Link,
-        Ok(meta) if meta.is_dir() => Kind::Directory,
-        _ => Kind::Other,
+        Ok(meta) if meta.is_symlink() => PathKind::Link,
+        Ok(meta) if meta.is_dir() => PathKind::Directory,
+        _ => PathKind::Other,
     }
 }
 
@@ -282,17 +291,17 @@ fn unknown_names(paths: &Paths, named: &[OsString]) -> Vec<String> {
 }
 
 /// Locks a data directory, so that only one daemon works on it. Returns `None` if it is locked.
-pub(super) fn lock(data_dir: &Path) -> Option<Lock> {
+pub(super) fn lock(data_dir: &Path) -> Option<DirectoryLock> {
     let file = File::open(data_dir).ok()?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
-    Some(Lock(file))
+    Some(DirectoryLock(file))
 }
 
 /// A lock on a directory, held until it is dropped.
 #[derive(Debug)]
-pub struct Lock(File);
+pub struct DirectoryLock(File);
 
-impl Drop for Lock {
+impl Drop for DirectoryLock {
     fn drop(&mut self) {
         // Unlock explicitly: a forked child keeps a copy of the descriptor until it starts its
         // program, and closing ours would not release the lock.
@@ -302,17 +311,17 @@ impl Drop for Lock {
 
 /// Content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Trials {
+struct RestoreTests {
     /// The last backup that passed the test, and the time in UTC.
-    passed: Option<(String, Trial)>,
+    passed: Option<(String, RestoreTest)>,
     /// A restored server that has not streamed yet, with the file system and inode of its
     /// directory.
-    open: Option<((u64, u64), Trial)>,
+    open: Option<((u64, u64), RestoreTest)>,
 }
 
 /// A backup from which a server was restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Trial {
+struct RestoreTest {
     system_id: u64,
     timeline: u32,
     /// WAL position in bytes. The backup contains everything before it.
@@ -324,12 +333,12 @@ fn path(paths: &Paths) -> PathBuf {
 }
 
 /// Reads the file. If that fails, no backup counts as tested.
-fn read(paths: &Paths) -> Trials {
+fn read(paths: &Paths) -> RestoreTests {
     let text = fs::read(path(paths)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-fn record(paths: &Paths, trials: &Trials) -> io::Result<()> {
+fn record(paths: &Paths, trials: &RestoreTests) -> io::Result<()> {
     write(&path(paths), &serde_json::to_vec(trials)?, 0o600)
 }
 
@@ -340,8 +349,8 @@ fn record(paths: &Paths, trials: &Trials) -> io::Result<()> {
 pub fn note_restored_backup(paths: &Paths, control: &ControlFile) -> io::Result<()> {
     let label = fs::read_to_string(paths.data_dir.join("backup_label")).ok();
     let (timeline, position) = label.as_deref().and_then(begun).unwrap_or((control.timeline, control.redo));
-    let trial = Trial { system_id: control.system_id.0, timeline: timeline.0, position: position.0 };
-    record(paths, &Trials { open: Some((lasting(&paths.data_dir)?, trial)), ..read(paths) })
+    let trial = RestoreTest { system_id: control.system_id.0, timeline: timeline.0, position: position.0 };
+    record(paths, &RestoreTests { open: Some((lasting(&paths.data_dir)?, trial)), ..read(paths) })
 }
 
 /// Returns the system identifier of the restored server that must still stream, if there is one.
@@ -356,16 +365,16 @@ pub fn untested_backup(paths: &Paths) -> Option<SystemId> {
 /// Fails if a file cannot be read or written.
 pub fn note_tested_backup(paths: &Paths) -> io::Result<()> {
     let Some((_, trial)) = read(paths).open else { return Ok(()) };
-    record(paths, &Trials { passed: Some((jiff::Timestamp::now().to_string(), trial)), open: None })
+    record(paths, &RestoreTests { passed: Some((jiff::Timestamp::now().to_string(), trial)), open: None })
 }
 
 /// Returns the last tested backup and its age. Returns `None` if the clock went back since then.
-pub(super) fn evidence(paths: &Paths) -> Option<Backup> {
+pub(super) fn evidence(paths: &Paths) -> Option<BackupCopy> {
     let (at, trial) = read(paths).passed?;
     let at: jiff::Timestamp = at.parse().ok()?;
     let age: Duration = jiff::Timestamp::now().duration_since(at).try_into().ok()?;
     let reaches = (Timeline(trial.timeline), Lsn(trial.position));
-    Some(Backup { age, system_id: SystemId(trial.system_id), reaches })
+    Some(BackupCopy { age, system_id: SystemId(trial.system_id), reaches })
 }
 
 /// Reads the start of a backup from its label: `START WAL LOCATION: 0/2000028 (file …)` and, since
@@ -392,21 +401,21 @@ mod tests {
     #[test]
     fn a_backup_counts_once_its_server_has_streamed() {
         let (_dir, paths) = directory();
-        let trial = |position| Trial { system_id: 7, timeline: 3, position };
+        let trial = |position| RestoreTest { system_id: 7, timeline: 3, position };
         let tried = |position| Some((lasting(&paths.data_dir).unwrap(), trial(position)));
-        record(&paths, &Trials { passed: None, open: tried(5) }).unwrap();
+        record(&paths, &RestoreTests { passed: None, open: tried(5) }).unwrap();
         assert!(untested_backup(&paths) == Some(SystemId(7)) && evidence(&paths).is_none());
         note_tested_backup(&paths).unwrap();
         let worth = evidence(&paths).unwrap();
         assert_eq!((worth.system_id, worth.reaches), (SystemId(7), (Timeline(3), Lsn(5))));
         assert!(untested_backup(&paths).is_none() && worth.age < Duration::from_secs(60));
         // A new backup replaces the old one only after it passed, and only for the same directory.
-        record(&paths, &Trials { open: tried(9), ..read(&paths) }).unwrap();
+        record(&paths, &RestoreTests { open: tried(9), ..read(&paths) }).unwrap();
         assert_eq!(evidence(&paths).unwrap().reaches.1, Lsn(5));
-        record(&paths, &Trials { open: Some(((1, 1), trial(9))), ..read(&paths) }).unwrap();
+        record(&paths, &RestoreTests { open: Some(((1, 1), trial(9))), ..read(&paths) }).unwrap();
         assert!(untested_backup(&paths).is_none());
         // If the clock went back or the file is damaged, no backup counts as tested.
-        record(&paths, &Trials { passed: Some(("2999-01-01T00:00:00Z".into(), trial(5))), open: None })
+        record(&paths, &RestoreTests { passed: Some(("2999-01-01T00:00:00Z".into(), trial(5))), open: None })
             .unwrap();
         assert!(evidence(&paths).is_none());
         fs::write(path(&paths), "{").unwrap();

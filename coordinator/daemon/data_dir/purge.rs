@@ -8,17 +8,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coordinator::data_dir as judgement;
-use coordinator::data_dir::{Content, Entry, Leadership, Leave, Member, Obstacle, Purge};
+use coordinator::data_dir::{
+    LeaderEvidence, MemberCopy, PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, WalEvidence,
+};
 use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::permit::{Lock, lock};
+use crate::data_dir::permit::{DirectoryLock, lock};
 use crate::data_dir::quarantine::{Ticket, forget, record};
 use crate::data_dir::rename::{identity, lasting, rename};
 use crate::data_dir::test_hooks::reached;
-use crate::data_dir::{CustodyError, Turn, files, list, permit, rename, wal_backup};
-use crate::postgres::process::Found;
-use crate::postgres::unfinished::{Mark, Work};
+use crate::data_dir::{DataDirError, LockAttempt, files, list, permit, rename, wal_backup};
+use crate::postgres::process::FoundProcesses;
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{Paths, controldata, process};
 
 /// Time after which a permit expires.
@@ -26,30 +28,30 @@ const LIFETIME: Duration = Duration::from_secs(30);
 
 /// A request for a permit, with the evidence that only the caller has.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct PurgeRequest {
     /// The folder of the entry.
     pub entry: PathBuf,
     /// Device and inode of its data at the time of the decision.
     pub identity_when_decided: Option<(u64, u64)>,
     /// The leader: two linearizable reads of the leader key, and one answer of the leader between
     /// them.
-    pub leadership: Option<Leadership>,
+    pub leadership: Option<LeaderEvidence>,
     /// What the entry contains, and the timeline history of the leader.
-    pub content: Option<Content>,
+    pub content: Option<WalEvidence>,
     /// Running members that answered directly.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberCopy>,
     /// The setting `matriarch.min_copies`.
     pub min_copies: u32,
     /// The setting `matriarch.max_backup_age`.
     pub max_backup_age: Duration,
     /// The cluster-wide lock: one member at a time moves or deletes a data directory.
-    pub turn: Option<Turn>,
+    pub turn: Option<LockAttempt>,
     /// True if deletion protection is on.
     pub protected: bool,
     /// True if the cluster is paused.
     pub paused: bool,
     /// The person or the rule that allows the deletion.
-    pub leave: Leave,
+    pub leave: PurgeAuthorization,
 }
 
 /// A directory that is being deleted, with its file system and inode.
@@ -60,16 +62,16 @@ pub(super) struct ToDelete {
     pub(super) inode: u64,
 }
 
-/// Proof that one entry may be deleted now. Only `warrant` creates it, `free` consumes it, and it
+/// Proof that one entry may be deleted now. Only `removal_permit` creates it, `free` consumes it, and it
 /// expires after 30 seconds.
 #[derive(Debug)]
-pub struct RemovalPermit {
+pub struct PurgePermit {
     paths: Paths,
-    request: Request,
+    request: PurgeRequest,
     ticket: Ticket,
     until: Moment,
     /// Lock on the entry, held until it is deleted.
-    _lock: Lock,
+    _lock: DirectoryLock,
 }
 
 /// Returns the data directory of an entry.
@@ -97,7 +99,7 @@ fn half(entry: &Path) -> PathBuf {
 }
 
 /// Returns the complete entries that are at least this old, oldest first.
-pub fn older_than(quarantine: &Path, retention: Duration) -> Result<Vec<String>, CustodyError> {
+pub fn older_than(quarantine: &Path, retention: Duration) -> Result<Vec<String>, DataDirError> {
     let kinds = ["retired", "snapshot", "fork"];
     let found = list::list(quarantine)?.into_iter().filter(|found| kinds.contains(&found.kind));
     let is_old = |name: &String| {
@@ -108,7 +110,7 @@ pub fn older_than(quarantine: &Path, retention: Duration) -> Result<Vec<String>,
 }
 
 /// Returns the complete old data directories that a newer one has replaced, oldest first.
-pub fn replaced(quarantine: &Path) -> Result<Vec<String>, CustodyError> {
+pub fn replaced(quarantine: &Path) -> Result<Vec<String>, DataDirError> {
     let found = list::list(quarantine)?.into_iter().filter(|found| found.kind == "retired");
     let mut names: Vec<String> = found.map(|found| found.name).collect();
     names.pop();
@@ -116,28 +118,31 @@ pub fn replaced(quarantine: &Path) -> Result<Vec<String>, CustodyError> {
 }
 
 /// Collects fresh evidence and creates a permit if the entry may be deleted.
-pub fn warrant(paths: &Paths, request: Request) -> Result<RemovalPermit, CustodyError> {
-    let held = lock(&request.entry).ok_or(CustodyError::Kept(Obstacle::InUse))?;
+pub fn removal_permit(paths: &Paths, request: PurgeRequest) -> Result<PurgePermit, DataDirError> {
+    let held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
     let evidence = gather(paths, &request);
-    judgement::judge_purge(&evidence).map_err(CustodyError::Kept)?;
-    let ticket = read(&request.entry).ok_or(CustodyError::Kept(Obstacle::NotWhole))?;
-    Ok(RemovalPermit { paths: paths.clone(), until: evidence.now + LIFETIME, request, ticket, _lock: held })
+    judgement::judge_purge(&evidence).map_err(DataDirError::Kept)?;
+    let ticket = read(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::NotWhole))?;
+    Ok(PurgePermit { paths: paths.clone(), until: evidence.now + LIFETIME, request, ticket, _lock: held })
 }
 
 /// Returns which approval the deletion needs.
-pub fn weigh(paths: &Paths, request: &Request) -> Result<judgement::approval::Level, CustodyError> {
-    let _held = lock(&request.entry).ok_or(CustodyError::Kept(Obstacle::InUse))?;
-    judgement::weigh(&gather(paths, request)).map_err(CustodyError::Kept)
+pub fn weigh(
+    paths: &Paths,
+    request: &PurgeRequest,
+) -> Result<judgement::approval::ApprovalLevel, DataDirError> {
+    let _held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
+    judgement::weigh(&gather(paths, request)).map_err(DataDirError::Kept)
 }
 
 /// Deletes the entry. This cannot be undone. Returns the freed bytes.
-pub fn free(warrant: RemovalPermit) -> Result<u64, CustodyError> {
-    let RemovalPermit { paths, request, mut ticket, until, _lock } = warrant;
+pub fn free(removal_permit: PurgePermit) -> Result<u64, DataDirError> {
+    let PurgePermit { paths, request, mut ticket, until, _lock } = removal_permit;
     if Moment::now() > until {
-        return Err(CustodyError::Expired { path: request.entry });
+        return Err(DataDirError::Expired { path: request.entry });
     }
     // Check the local evidence again, immediately before the deletion.
-    judgement::judge_purge(&gather(&paths, &request)).map_err(CustodyError::Kept)?;
+    judgement::judge_purge(&gather(&paths, &request)).map_err(DataDirError::Kept)?;
     reached("purge-warrant");
     ticket.doomed = places(&request.entry, &ticket).map_err(files("examining", &request.entry))?;
     record(&request.entry, &ticket)?;
@@ -147,7 +152,7 @@ pub fn free(warrant: RemovalPermit) -> Result<u64, CustodyError> {
 
 /// Continues deletions that a crash or an error interrupted. Returns the deleted entries and the
 /// errors.
-pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<CustodyError>) {
+pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<DataDirError>) {
     let (mut gone, mut failed) = (Vec::new(), Vec::new());
     let Ok(entries) = fs::read_dir(quarantine) else { return (gone, failed) };
     for entry in entries.flatten().map(|entry| entry.path()) {
@@ -164,7 +169,7 @@ pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<CustodyError>) {
 
 /// If the entry was not complete, reads the inodes again: a snapshot driver may have created
 /// another directory there.
-fn as_it_lies(entry: &Path, mut ticket: Ticket) -> Result<Ticket, CustodyError> {
+fn as_it_lies(entry: &Path, mut ticket: Ticket) -> Result<Ticket, DataDirError> {
     if ticket.moves.is_empty() {
         for place in &mut ticket.doomed {
             (place.system, place.inode) = lasting(&place.path).unwrap_or((place.system, place.inode));
@@ -184,20 +189,20 @@ pub(super) fn look(
     entry: &Path,
     data: &Path,
     identity_when_decided: Option<(u64, u64)>,
-) -> (Entry, Option<Ticket>) {
+) -> (PurgeEntry, Option<Ticket>) {
     let at = Moment::now();
     let there = Paths { data_dir: data.to_owned(), ..paths.clone() };
     let ticket = read(entry);
     let places = ticket.as_ref().and_then(|ticket| places(entry, ticket).ok());
     let on_one_device = |place: &ToDelete| matches!(rename::is_on_one_device(&place.path), Ok(true));
-    let found = Entry {
+    let found = PurgeEntry {
         at,
         is_whole: ticket.as_ref().is_some_and(|ticket| ticket.done && ticket.doomed.is_empty())
             && places.as_ref().is_some_and(|places| places.first().is_some_and(|first| first.path == data)),
         identity_when_decided,
         identity: identity(data).ok(),
         system_id: controldata::head(data).map(|head| head.system_id),
-        is_idle: matches!(process::find(&there), Ok(Found::Nothing(_)))
+        is_idle: matches!(process::find(&there), Ok(FoundProcesses::Nothing(_)))
             && lock(data).is_some()
             && !is_awaited(paths, entry),
         is_on_one_device: places.is_some_and(|places| places.iter().all(on_one_device)),
@@ -207,25 +212,25 @@ pub(super) fn look(
 
 /// Returns true if an interrupted rewind still needs the WAL of this entry.
 fn is_awaited(paths: &Paths, entry: &Path) -> bool {
-    let waits = |mark: Option<Mark>| {
+    let waits = |mark: Option<UnfinishedMark>| {
         mark.is_some_and(|mark| {
             !mark.done && mark.log.is_some_and(|log| log.file_name() == entry.file_name())
         })
     };
-    Work::Rewind.read(paths).map_or(true, waits)
+    UnfinishedWork::Rewind.read(paths).map_or(true, waits)
 }
 
 /// Collects the local evidence and adds the evidence of the request.
-fn gather(paths: &Paths, request: &Request) -> Purge {
+fn gather(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
     let (entry, ticket) = look(paths, &request.entry, &held(&request.entry), request.identity_when_decided);
     let leave = match request.leave {
-        Leave::Age { retention, .. } => {
+        PurgeAuthorization::Age { retention, .. } => {
             let kept = ticket.and_then(|ticket| age(&ticket));
-            Leave::Age { kept, retention }
+            PurgeAuthorization::Age { kept, retention }
         }
         people => people,
     };
-    Purge {
+    PurgeEvidence {
         now: Moment::now(),
         entry,
         leadership: request.leadership.clone(),
@@ -234,7 +239,7 @@ fn gather(paths: &Paths, request: &Request) -> Purge {
         backup: permit::evidence(paths),
         min_copies: request.min_copies,
         max_backup_age: request.max_backup_age,
-        turn: request.turn.as_ref().map(Turn::evidence),
+        turn: request.turn.as_ref().map(LockAttempt::evidence),
         protected: request.protected,
         paused: request.paused,
         leave,
@@ -270,7 +275,7 @@ fn places(entry: &Path, ticket: &Ticket) -> io::Result<Vec<ToDelete>> {
 
 /// Deletes the directories that still exist, and the ticket last. The inodes show which steps are
 /// done.
-fn finish(entry: &Path, ticket: &Ticket) -> Result<u64, CustodyError> {
+fn finish(entry: &Path, ticket: &Ticket) -> Result<u64, DataDirError> {
     if let Some(snapshot) = &ticket.snapshot {
         snapshot.release()?;
     }
@@ -294,12 +299,12 @@ fn finish(entry: &Path, ticket: &Ticket) -> Result<u64, CustodyError> {
 #[cfg(test)]
 mod tests {
     use config::NodeName;
-    use coordinator::data_dir::Refusal;
+    use coordinator::data_dir::RemovalRefusal;
     use dcs::{Lsn, SystemId, Timeline};
 
     use super::*;
     use crate::data_dir::tests::{directory, request as retirement, stopped, turn};
-    use crate::data_dir::{list, retire, warrant as to_retire};
+    use crate::data_dir::{list, removal_permit as to_retire, retire};
     use crate::postgres::paths::outside_links;
 
     /// Creates a retired data directory with a tablespace elsewhere.
@@ -317,8 +322,8 @@ mod tests {
         (dir, paths, entry.entry().to_owned())
     }
 
-    fn member(name: &str) -> Member {
-        Member {
+    fn member(name: &str) -> MemberCopy {
+        MemberCopy {
             name: NodeName::new(name).unwrap(),
             at: Moment::now(),
             system_id: SystemId(7),
@@ -328,9 +333,9 @@ mod tests {
         }
     }
 
-    fn request(paths: &Paths, entry: &Path) -> Request {
+    fn request(paths: &Paths, entry: &Path) -> PurgeRequest {
         let known = retirement(paths);
-        Request {
+        PurgeRequest {
             entry: entry.to_owned(),
             identity_when_decided: identity(&data(entry)).ok(),
             leadership: known.leadership,
@@ -341,7 +346,7 @@ mod tests {
             turn: Some(turn(true)),
             protected: false,
             paused: false,
-            leave: Leave::OnePerson,
+            leave: PurgeAuthorization::OnePerson,
         }
     }
 
@@ -355,62 +360,65 @@ mod tests {
     }
 
     #[test]
-    fn with_every_proof_it_is_gone_with_all_that_belongs_to_it() {
+    fn a_permitted_purge_deletes_all_parts_of_the_entry() {
         let (dir, paths, entry) = retired();
         assert_eq!((kind(&paths), moved_space(dir.path())), (vec!["retired"], 1));
-        let freed = free(warrant(&paths, request(&paths, &entry)).unwrap()).unwrap();
+        let freed = free(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(freed > 50_000, "{freed}");
         assert!(!entry.exists() && moved_space(dir.path()) == 0 && kind(&paths).is_empty());
         assert_eq!(fs::read(dir.path().join("space/dear")).unwrap(), b"in use", "links are not followed");
     }
 
     #[test]
-    fn without_a_proof_it_stays_whole() {
+    fn a_refused_purge_deletes_nothing() {
         let (_dir, paths, entry) = retired();
-        let refused = |request: Request| match warrant(&paths, request) {
-            Err(CustodyError::Kept(obstacle)) => obstacle,
+        let refused = |request: PurgeRequest| match removal_permit(&paths, request) {
+            Err(DataDirError::Kept(obstacle)) => obstacle,
             other => panic!("{other:?}"),
         };
         let asked = || request(&paths, &entry);
-        assert_eq!(refused(Request { identity_when_decided: Some((1, 1)), ..asked() }), Obstacle::Exchanged);
-        let few = Refusal::TooFewCopies { left: 1, wanted: 2 }.into();
-        assert_eq!(refused(Request { members: vec![member("n2")], ..asked() }), few);
-        let others = Request { turn: Some(turn(false)), ..asked() };
-        assert_eq!(refused(others), Refusal::TurnOfAnother("n3: rewind".into()).into());
-        assert_eq!(refused(Request { protected: true, ..asked() }), Refusal::Protected.into());
-        let young = Leave::Age { kept: Some(Duration::MAX), retention: Duration::from_secs(60) };
         assert_eq!(
-            refused(Request { leave: young, ..asked() }),
-            Obstacle::Young,
+            refused(PurgeRequest { identity_when_decided: Some((1, 1)), ..asked() }),
+            PurgeObstacle::Exchanged
+        );
+        let few = RemovalRefusal::TooFewCopies { left: 1, wanted: 2 }.into();
+        assert_eq!(refused(PurgeRequest { members: vec![member("n2")], ..asked() }), few);
+        let others = PurgeRequest { turn: Some(turn(false)), ..asked() };
+        assert_eq!(refused(others), RemovalRefusal::TurnOfAnother("n3: rewind".into()).into());
+        assert_eq!(refused(PurgeRequest { protected: true, ..asked() }), RemovalRefusal::Protected.into());
+        let young = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::from_secs(60) };
+        assert_eq!(
+            refused(PurgeRequest { leave: young, ..asked() }),
+            PurgeObstacle::Young,
             "its ticket says how old it is"
         );
-        let ahead = asked().content.map(|content| Content { end: Some(Lsn(101)), ..content });
-        let unique = Obstacle::Unique { fork: Some(Lsn(100)) };
-        assert_eq!(refused(Request { content: ahead, ..asked() }), unique);
+        let ahead = asked().content.map(|content| WalEvidence { end: Some(Lsn(101)), ..content });
+        let unique = PurgeObstacle::Unique { fork: Some(Lsn(100)) };
+        assert_eq!(refused(PurgeRequest { content: ahead, ..asked() }), unique);
         let quarantine = paths.beside(".quarantine");
         assert!(older_than(&quarantine, Duration::from_secs(60)).unwrap().is_empty());
         assert_eq!(older_than(&quarantine, Duration::ZERO).unwrap().len(), 1);
         // Another task reads or changes the entry.
         let held = lock(&data(&entry));
-        assert_eq!(refused(asked()), Obstacle::InUse);
+        assert_eq!(refused(asked()), PurgeObstacle::InUse);
         drop(held.unwrap());
-        let awaited = Mark { log: Some(entry.clone()), ..Mark::default() };
-        Work::Rewind.mark(&paths, &awaited).unwrap();
-        assert_eq!(refused(asked()), Obstacle::InUse, "an interrupted rewind reads it again");
-        assert!(Work::Rewind.clear(&paths).unwrap());
+        let awaited = UnfinishedMark { log: Some(entry.clone()), ..UnfinishedMark::default() };
+        UnfinishedWork::Rewind.mark(&paths, &awaited).unwrap();
+        assert_eq!(refused(asked()), PurgeObstacle::InUse, "an interrupted rewind reads it again");
+        assert!(UnfinishedWork::Rewind.clear(&paths).unwrap());
         // The renamed tablespace was replaced by another directory.
         let ticket = read(&entry).unwrap();
         let space = &ticket.moves.last().unwrap().to;
         rename(space, &space.with_extension("mine")).unwrap();
         fs::create_dir(space).unwrap();
-        assert_eq!(refused(asked()), Obstacle::NotWhole);
+        assert_eq!(refused(asked()), PurgeObstacle::NotWhole);
         assert!(data(&entry).join("PG_VERSION").exists() && kind(&paths) == ["retired"]);
     }
 
     /// Tests each state in which a crash can leave the disk after the ticket marks the entry for
     /// deletion.
     #[test]
-    fn what_a_crash_interrupts_is_never_whole_again_and_goes() {
+    fn an_interrupted_purge_is_completed() {
         type Step = fn(&Path, &[ToDelete]);
         let steps: [Step; 4] = [
             |_, _| {},
@@ -433,8 +441,8 @@ mod tests {
             record(&entry, &ticket).unwrap();
             step(&entry, &ticket.doomed);
             assert_eq!(kind(&paths), ["purging"], "step {number}");
-            let again = warrant(&paths, request(&paths, &entry)).unwrap_err();
-            assert!(matches!(again, CustodyError::Kept(Obstacle::NotWhole)), "{again}");
+            let again = removal_permit(&paths, request(&paths, &entry)).unwrap_err();
+            assert!(matches!(again, DataDirError::Kept(PurgeObstacle::NotWhole)), "{again}");
             let busy = lock(&entry);
             assert!(resume(&quarantine).0.is_empty(), "somebody is at it");
             drop(busy.unwrap());
@@ -454,7 +462,7 @@ mod tests {
         let text = fs::read_to_string(&ticket).unwrap();
         assert!(text.matches(&system.to_string()).count() >= 3, "{text}");
         fs::write(&ticket, text.replace(&system.to_string(), "7777777")).unwrap();
-        free(warrant(&paths, request(&paths, &entry)).unwrap()).unwrap();
+        free(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(!entry.exists() && moved_space(dir.path()) == 0);
     }
 }

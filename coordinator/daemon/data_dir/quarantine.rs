@@ -5,16 +5,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use coordinator::data_dir::Obstacle;
+use coordinator::data_dir::PurgeObstacle;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::exchange::Renewal;
-use crate::data_dir::permit::{Lock, RemovalPermit, lock};
+use crate::data_dir::exchange::ReplacementDir;
+use crate::data_dir::permit::{DirectoryLock, RemovalPermit, lock};
 use crate::data_dir::purge::ToDelete;
 use crate::data_dir::rename::{is_mount_point, lasting, rename, rename_contents};
 use crate::data_dir::restore::PutBack;
-use crate::data_dir::snapshot::Snapshot;
-use crate::data_dir::{CustodyError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
+use crate::data_dir::snapshot::DataDirSnapshot;
+use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
 use crate::postgres::files::{remove, sync_file_systems, sync_parent, write};
 use crate::postgres::paths::outside_links;
 use crate::postgres::{Paths, controldata};
@@ -50,19 +50,19 @@ pub(super) struct Ticket {
     /// System identifier of the cluster.
     pub(super) system_id: Option<String>,
     /// The moves, in this order.
-    pub(super) moves: Vec<Move>,
+    pub(super) moves: Vec<PlannedMove>,
     /// The new copy that replaces the data directory, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) renewal: Option<Renewal>,
+    pub(super) renewal: Option<ReplacementDir>,
     /// The quarantine entry that replaces the data directory, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) restoration: Option<Renewal>,
+    pub(super) restoration: Option<ReplacementDir>,
     /// The same, if it needs more than one step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) put_back: Option<PutBack>,
     /// The snapshot that belongs to this entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<DataDirSnapshot>,
     /// The directories that are being deleted. If this is not empty, the entry can no longer be
     /// restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,7 +89,7 @@ impl Ticket {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Move {
+pub(super) struct PlannedMove {
     pub(super) from: PathBuf,
     pub(super) to: PathBuf,
     /// File system and inode of `from`. After a crash they show whether it was moved.
@@ -102,12 +102,13 @@ pub(super) struct Move {
 /// Moves the data directory into the quarantine. The ticket contains the old paths, so it can be
 /// restored.
 #[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
-pub fn retire(warrant: RemovalPermit) -> Result<PlaceIsFree, CustodyError> {
-    warrant.still_holds()?;
-    let data_dir = &warrant.paths.data_dir;
-    let quarantine = &warrant.request.quarantine;
+pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError> {
+    removal_permit.still_holds()?;
+    let data_dir = &removal_permit.paths.data_dir;
+    let quarantine = &removal_permit.request.quarantine;
     let now = jiff::Timestamp::now();
-    let label = format!("{}-{:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ"), warrant.request.permission.grounds);
+    let label =
+        format!("{}-{:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ"), removal_permit.request.permission.grounds);
     let label = label.to_lowercase();
     let entry = quarantine.join(&label);
     let moves = planned_aside(data_dir, &entry)?;
@@ -115,9 +116,9 @@ pub fn retire(warrant: RemovalPermit) -> Result<PlaceIsFree, CustodyError> {
     make_private(&entry)?;
     let mut ticket = Ticket {
         at: now.to_string(),
-        why: warrant.request.why.clone(),
-        evidence: format!("{:?}", warrant.evidence),
-        system_id: warrant.evidence.directory.system_id.map(|id| id.to_string()),
+        why: removal_permit.request.why.clone(),
+        evidence: format!("{:?}", removal_permit.evidence),
+        system_id: removal_permit.evidence.directory.system_id.map(|id| id.to_string()),
         moves,
         ..Ticket::default()
     };
@@ -129,7 +130,7 @@ pub fn retire(warrant: RemovalPermit) -> Result<PlaceIsFree, CustodyError> {
 
 /// Moves a data directory that never served clients into the quarantine, so that it can replace the
 /// one in use. Returns the new entry.
-pub fn admit(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, CustodyError> {
+pub fn admit(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, DataDirError> {
     let now = jiff::Timestamp::now();
     let label = format!("{}-pointintime", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let entry = quarantine.join(label);
@@ -149,7 +150,7 @@ pub fn admit(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, Custo
 }
 
 /// Completes moves that a crash interrupted. Returns the completed entries.
-pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<PathBuf>, CustodyError> {
+pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<PathBuf>, DataDirError> {
     let mut completed = Vec::new();
     let Ok(entries) = fs::read_dir(quarantine) else { return Ok(completed) };
     for entry in entries.flatten() {
@@ -200,14 +201,14 @@ pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<Path
     Ok(completed)
 }
 
-fn perform(entry: &Path, ticket: &mut Ticket, quarantine: &Path) -> Result<(), CustodyError> {
+fn perform(entry: &Path, ticket: &mut Ticket, quarantine: &Path) -> Result<(), DataDirError> {
     go(&ticket.moves, quarantine)?;
     ticket.done = true;
     record(entry, ticket)
 }
 
 /// Does the moves that are not done yet.
-pub(super) fn go(moves: &[Move], quarantine: &Path) -> Result<(), CustodyError> {
+pub(super) fn go(moves: &[PlannedMove], quarantine: &Path) -> Result<(), DataDirError> {
     for step in moves.iter().filter(|step| is_due(step)) {
         if step.contents {
             make_private(&step.to)?;
@@ -225,25 +226,31 @@ pub(super) fn go(moves: &[Move], quarantine: &Path) -> Result<(), CustodyError> 
 
 /// Returns true if a move is not done yet. Of the content of a mount point, `PG_VERSION` is moved
 /// last. If it was moved, the mount point can have a new data directory, which must stay.
-fn is_due(step: &Move) -> bool {
+fn is_due(step: &PlannedMove) -> bool {
     match step.contents {
         true => !step.to.join("PG_VERSION").exists(),
         false => is_in_place(step),
     }
 }
 
-pub(super) fn planned(from: &Path, to: &Path) -> Result<Move, CustodyError> {
+pub(super) fn planned(from: &Path, to: &Path) -> Result<PlannedMove, DataDirError> {
     let (system, inode) = lasting(from).map_err(files("examining", from))?;
-    Ok(Move { from: from.to_owned(), to: to.to_owned(), system, inode, contents: is_mount_point(from) })
+    Ok(PlannedMove {
+        from: from.to_owned(),
+        to: to.to_owned(),
+        system,
+        inode,
+        contents: is_mount_point(from),
+    })
 }
 
 /// Plans the moves of a data directory to `<entry>/data`. Parts that lie elsewhere are renamed
 /// where they are.
-pub(super) fn planned_aside(data_dir: &Path, entry: &Path) -> Result<Vec<Move>, CustodyError> {
+pub(super) fn planned_aside(data_dir: &Path, entry: &Path) -> Result<Vec<PlannedMove>, DataDirError> {
     let mut moves = vec![planned(data_dir, &entry.join("data"))?];
     for target in outside_links(data_dir).map_err(files("reading the links of", data_dir))? {
         if is_mount_point(&target) {
-            return Err(CustodyError::Files {
+            return Err(DataDirError::Files {
                 what: "moving a tablespace that is a mount point",
                 path: target,
                 source: std::io::ErrorKind::CrossesDevices.into(),
@@ -257,19 +264,19 @@ pub(super) fn planned_aside(data_dir: &Path, entry: &Path) -> Result<Vec<Move>, 
     Ok(moves)
 }
 
-pub(super) fn is_in_place(step: &Move) -> bool {
+pub(super) fn is_in_place(step: &PlannedMove) -> bool {
     lasting(&step.from).is_ok_and(|found| found == (step.system, step.inode))
 }
 
 /// Returns true if a move has begun. For a mount point, checks whether the target has content.
-pub(super) fn has_begun(step: &Move) -> bool {
+pub(super) fn has_begun(step: &PlannedMove) -> bool {
     match step.contents {
         true => step.to.read_dir().is_ok_and(|mut moved| moved.next().is_some()),
         false => !is_in_place(step),
     }
 }
 
-pub(super) fn record(entry: &Path, ticket: &Ticket) -> Result<(), CustodyError> {
+pub(super) fn record(entry: &Path, ticket: &Ticket) -> Result<(), DataDirError> {
     let path = entry.join("ticket.json");
     let home = lasting(entry).map_err(files("examining", entry))?.0;
     let text = serde_json::to_vec_pretty(&Ticket { home, ..ticket.clone() })
@@ -278,7 +285,7 @@ pub(super) fn record(entry: &Path, ticket: &Ticket) -> Result<(), CustodyError> 
 }
 
 /// Removes the ticket and the notes of an entry without data, then its folder if it is empty.
-pub(super) fn forget(entry: &Path) -> Result<(), CustodyError> {
+pub(super) fn forget(entry: &Path) -> Result<(), DataDirError> {
     let end = || {
         for name in [wal_backup::SUMMARY, snapshot::RECOVERED, "ticket.json"] {
             remove(&entry.join(name))?;
@@ -288,7 +295,7 @@ pub(super) fn forget(entry: &Path) -> Result<(), CustodyError> {
     end().map_err(files("removing the ticket of", entry))
 }
 
-pub(super) fn make_private(directory: &Path) -> Result<(), CustodyError> {
+pub(super) fn make_private(directory: &Path) -> Result<(), DataDirError> {
     use std::os::unix::fs::DirBuilderExt;
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
     made.and_then(|()| sync_parent(directory)).map_err(files("making", directory))
@@ -296,22 +303,22 @@ pub(super) fn make_private(directory: &Path) -> Result<(), CustodyError> {
 
 /// An entry that is not complete yet.
 #[derive(Debug)]
-pub(super) struct Begun {
+pub(super) struct UnfinishedEntry {
     entry: PathBuf,
     path: PathBuf,
     ticket: Ticket,
     /// Keeps other tasks from cleaning up this entry.
-    _held: Lock,
+    _held: DirectoryLock,
 }
 
-impl Begun {
+impl UnfinishedEntry {
     /// Creates the folder of the entry, with an empty directory `part` in it.
-    pub(super) fn new(quarantine: &Path, kind: &str, part: &str, why: &str) -> Result<Self, CustodyError> {
+    pub(super) fn new(quarantine: &Path, kind: &str, part: &str, why: &str) -> Result<Self, DataDirError> {
         let now = jiff::Timestamp::now();
         let entry = quarantine.join(format!("{}-{kind}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
         make_private(quarantine)?;
         make_private(&entry)?;
-        let held = lock(&entry).ok_or(CustodyError::Kept(Obstacle::InUse))?;
+        let held = lock(&entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
         let path = entry.join(part);
         make_private(&path)?;
         let (system, inode) = lasting(&path).map_err(files("examining", &path))?;
@@ -336,11 +343,15 @@ impl Begun {
     }
 
     /// Marks the entry as complete after syncing it to disk. Returns the folder of the entry.
-    pub(super) fn keep(mut self, paths: &Paths, snapshot: Option<Snapshot>) -> Result<PathBuf, CustodyError> {
+    pub(super) fn keep(
+        mut self,
+        paths: &Paths,
+        snapshot: Option<DataDirSnapshot>,
+    ) -> Result<PathBuf, DataDirError> {
         sync_file_systems(std::slice::from_ref(&self.path)).map_err(files("syncing", &self.path))?;
         let (system, inode) = lasting(&self.path).map_err(files("examining", &self.path))?;
         let (from, to) = (paths.data_dir.clone(), self.path.clone());
-        self.ticket.moves = vec![Move { from, to, system, inode, contents: false }];
+        self.ticket.moves = vec![PlannedMove { from, to, system, inode, contents: false }];
         self.ticket.system_id = controldata::head(&self.path).map(|head| head.system_id.to_string());
         self.ticket.snapshot = snapshot;
         self.ticket.doomed.clear();
@@ -362,7 +373,7 @@ mod tests {
         let quarantine = paths.beside(".quarantine");
         let entry = quarantine.join("entry");
         make_private(&entry).unwrap();
-        let step = Move { contents: true, ..planned(&paths.data_dir, &entry.join("data")).unwrap() };
+        let step = PlannedMove { contents: true, ..planned(&paths.data_dir, &entry.join("data")).unwrap() };
         go(std::slice::from_ref(&step), &quarantine).unwrap();
         assert!(!paths.data_dir.join("PG_VERSION").exists());
         record(&entry, &Ticket { moves: vec![step], ..Ticket::default() }).unwrap();

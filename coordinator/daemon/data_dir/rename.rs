@@ -91,7 +91,7 @@ pub(super) fn nearest(path: &Path) -> io::Result<(&Path, fs::Metadata)> {
 
 /// Returns true if a rename between the two paths stays on one file system. For a mount point, the
 /// file system of its content counts.
-pub fn are_near(one: &Path, other: &Path) -> bool {
+pub fn same_file_system(one: &Path, other: &Path) -> bool {
     let home = |path: &Path| match path.parent().filter(|_| !is_mount_point(path)) {
         Some(above) => device_of(above),
         None => device_of(path),
@@ -292,7 +292,7 @@ mod remove_tree_tests {
     use crate::data_dir::rename::lasting;
 
     #[test]
-    fn a_tree_goes_and_what_its_links_name_stays() {
+    fn removing_a_tree_does_not_follow_links() {
         let dir = tempfile::tempdir().unwrap();
         let (doomed, dear) = (dir.path().join("doomed"), dir.path().join("dear"));
         fs::create_dir_all(doomed.join("a/b")).unwrap();

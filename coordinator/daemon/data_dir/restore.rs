@@ -5,28 +5,32 @@
 use std::path::{Path, PathBuf};
 
 use coordinator::data_dir as judgement;
-use coordinator::data_dir::Obstacle;
+use coordinator::data_dir::PurgeObstacle;
 use dcs::{Lsn, Moment, SystemId};
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::exchange::Renewal;
+use crate::data_dir::exchange::ReplacementDir;
 use crate::data_dir::permit::{RemovalPermit, lock};
 use crate::data_dir::quarantine::{
-    Move, Ticket, forget, go, has_begun, make_private, planned, planned_aside, record,
+    PlannedMove, Ticket, forget, go, has_begun, make_private, planned, planned_aside, record,
 };
 use crate::data_dir::rename::{identity, is_mount_point, lasting};
 use crate::data_dir::test_hooks::reached;
-use crate::data_dir::{CustodyError, exchange, files, purge, rename};
+use crate::data_dir::{DataDirError, exchange, files, purge, rename};
 use crate::postgres::Paths;
 use crate::postgres::paths::{links, outside_links};
 
 /// Checks whether the entry can be restored. Does not check the current data directory.
-pub fn check(paths: &Paths, entry: &Path, cluster: Option<SystemId>) -> Result<(), CustodyError> {
+pub fn check(paths: &Paths, entry: &Path, cluster: Option<SystemId>) -> Result<(), DataDirError> {
     steps(paths, entry, cluster).map(drop)
 }
 
 /// Like `check`. Also returns the moves, if the restore needs more than one.
-fn steps(paths: &Paths, entry: &Path, cluster: Option<SystemId>) -> Result<Option<Vec<Move>>, CustodyError> {
+fn steps(
+    paths: &Paths,
+    entry: &Path,
+    cluster: Option<SystemId>,
+) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
     let data = purge::data(entry);
     let (found, ticket) = purge::look(paths, entry, &data, identity(&data).ok());
     let linked = |data: &Path| !outside_links(data).is_ok_and(|links| links.is_empty());
@@ -37,25 +41,25 @@ fn steps(paths: &Paths, entry: &Path, cluster: Option<SystemId>) -> Result<Optio
         None => None,
     };
     let nowhere = matches!(steps, Some(None));
-    judgement::judge_restore(&found, nowhere, cluster, Moment::now()).map_err(CustodyError::Kept)?;
+    judgement::judge_restore(&found, nowhere, cluster, Moment::now()).map_err(DataDirError::Kept)?;
     Ok(steps.flatten())
 }
 
 /// Exchanges the data directory and the entry. Returns the new entry with the old data directory.
 #[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
-pub fn restore(warrant: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathBuf, CustodyError> {
-    let _held = lock(entry).ok_or(CustodyError::Kept(Obstacle::InUse))?;
-    let cluster = warrant.evidence.leadership.as_ref().and_then(|found| found.cluster);
-    let steps = steps(&warrant.paths, entry, cluster)?;
-    warrant.still_holds()?;
+pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathBuf, DataDirError> {
+    let _held = lock(entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
+    let cluster = removal_permit.evidence.leadership.as_ref().and_then(|found| found.cluster);
+    let steps = steps(&removal_permit.paths, entry, cluster)?;
+    removal_permit.still_holds()?;
     let (data, now) = (purge::data(entry), jiff::Timestamp::now());
-    let (place, quarantine) = (&warrant.paths.data_dir, &warrant.request.quarantine);
+    let (place, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
     let aside = quarantine.join(format!("{}-restored", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
     let mut ticket = Ticket {
         at: now.to_string(),
         why: format!("{} was put back", entry.display()),
-        evidence: format!("{:?}", warrant.evidence),
-        system_id: warrant.evidence.directory.system_id.map(|id| id.to_string()),
+        evidence: format!("{:?}", removal_permit.evidence),
+        system_id: removal_permit.evidence.directory.system_id.map(|id| id.to_string()),
         ..Ticket::default()
     };
     if let Some(steps) = steps {
@@ -65,14 +69,14 @@ pub fn restore(warrant: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathB
         let (system, inode) = lasting(&data).map_err(files("examining", &data))?;
         ticket.moves = vec![planned(place, &aside.join("data"))?];
         ticket.restoration =
-            Some(Renewal { incoming: data, system, inode, floor: Some(floor.0), exchanging: true });
+            Some(ReplacementDir { incoming: data, system, inode, floor: Some(floor.0), exchanging: true });
     }
     make_private(&aside)?;
     record(&aside, &ticket)?;
     reached("restore-journal");
     match ticket.put_back {
-        Some(_) => perform(&aside, &mut ticket, &warrant.paths, quarantine)?,
-        None => exchange::perform(&aside, &mut ticket, &warrant.paths)?,
+        Some(_) => perform(&aside, &mut ticket, &removal_permit.paths, quarantine)?,
+        None => exchange::perform(&aside, &mut ticket, &removal_permit.paths)?,
     }
     Ok(aside)
 }
@@ -82,7 +86,7 @@ pub fn restore(warrant: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathB
 pub(super) struct PutBack {
     /// The entry that is restored.
     entry: PathBuf,
-    pub(super) moves: Vec<Move>,
+    pub(super) moves: Vec<PlannedMove>,
     /// WAL position that the server must pass before it votes or counts as a copy.
     floor: u64,
     /// True if all current files were moved to the quarantine.
@@ -91,7 +95,11 @@ pub(super) struct PutBack {
 
 /// Plans how the entry moves back. Returns `None` if the ticket does not contain all parts, or if
 /// the path of a part is in use.
-pub(super) fn plan(paths: &Paths, entry: &Path, ticket: &Ticket) -> Result<Option<Vec<Move>>, CustodyError> {
+pub(super) fn plan(
+    paths: &Paths,
+    entry: &Path,
+    ticket: &Ticket,
+) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
     let (data, place) = (purge::data(entry), &paths.data_dir);
     let links = links(&data).map_err(files("reading the links of", &data))?;
     // The links in the entry still have the old paths of its parts.
@@ -101,7 +109,7 @@ pub(super) fn plan(paths: &Paths, entry: &Path, ticket: &Ticket) -> Result<Optio
     if !links.iter().all(known) || leaving.iter().any(|part| is_mount_point(part)) {
         return Ok(None);
     }
-    let mut moves = vec![Move { contents: is_mount_point(place), ..planned(&data, place)? }];
+    let mut moves = vec![PlannedMove { contents: is_mount_point(place), ..planned(&data, place)? }];
     for part in ticket.moves.iter().skip(1) {
         if !leaving.contains(&part.from) && lasting(&part.from).is_ok() {
             return Ok(None);
@@ -112,7 +120,7 @@ pub(super) fn plan(paths: &Paths, entry: &Path, ticket: &Ticket) -> Result<Optio
 }
 
 impl PutBack {
-    pub(super) fn new(entry: &Path, moves: Vec<Move>, floor: Lsn) -> Self {
+    pub(super) fn new(entry: &Path, moves: Vec<PlannedMove>, floor: Lsn) -> Self {
         Self { entry: entry.to_owned(), moves, floor: floor.0, emptied: false }
     }
 }
@@ -124,7 +132,7 @@ pub(super) fn resume(
     ticket: &mut Ticket,
     paths: &Paths,
     quarantine: &Path,
-) -> Result<bool, CustodyError> {
+) -> Result<bool, DataDirError> {
     let is_emptied = ticket.put_back.as_ref().is_some_and(|back| back.emptied);
     if is_emptied || ticket.moves.first().is_some_and(has_begun) {
         return perform(aside, ticket, paths, quarantine).map(|()| true);
@@ -139,7 +147,7 @@ pub(super) fn perform(
     ticket: &mut Ticket,
     paths: &Paths,
     quarantine: &Path,
-) -> Result<(), CustodyError> {
+) -> Result<(), DataDirError> {
     let Some(mut back) = ticket.put_back.clone() else { return Ok(()) };
     if !back.emptied {
         go(&ticket.moves, quarantine)?;
@@ -153,7 +161,7 @@ pub(super) fn perform(
     reached("restore-emptied");
     go(&back.moves, quarantine)?;
     if let Some(lost) = back.moves.iter().find(|step| !is_back(step)) {
-        return Err(CustodyError::NotOurs { path: lost.to.clone() });
+        return Err(DataDirError::NotOurs { path: lost.to.clone() });
     }
     reached("restore-back");
     exchange::mark(paths, Some(back.floor), true)?;
@@ -162,12 +170,12 @@ pub(super) fn perform(
     record(aside, ticket)
 }
 
-fn is_back(step: &Move) -> bool {
+fn is_back(step: &PlannedMove) -> bool {
     step.contents || lasting(&step.to).is_ok_and(|found| found == (step.system, step.inode))
 }
 
 /// Removes an entry whose data was moved elsewhere.
-pub(super) fn leave(entry: &Path) -> Result<(), CustodyError> {
+pub(super) fn leave(entry: &Path) -> Result<(), DataDirError> {
     let data = purge::data(entry);
     rename::remove_empty(&data).map_err(files("removing the empty", &data))?;
     forget(entry)
@@ -180,14 +188,14 @@ mod tests {
     use super::*;
     use crate::data_dir::rename::{exchange, rename};
     use crate::data_dir::tests::{directory, make, request, stopped};
-    use crate::data_dir::{complete_interrupted, list, retire, warrant};
-    use crate::postgres::unfinished::Work;
+    use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
+    use crate::postgres::unfinished::UnfinishedWork;
 
     /// Creates a data directory, moves it into the quarantine, and creates another one at its path.
     fn replaced() -> (tempfile::TempDir, Paths, PathBuf) {
         let (dir, paths) = directory();
         fs::write(paths.data_dir.join("postgresql.conf"), "old").unwrap();
-        let entry = retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+        let entry = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
         make(&paths.data_dir);
         fs::write(paths.data_dir.join("postgresql.conf"), "new").unwrap();
         (dir, paths, entry.entry().to_owned())
@@ -198,28 +206,29 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_the_place_and_what_was_there_is_kept() {
+    fn a_restored_entry_replaces_the_directory_and_keeps_the_old_one() {
         let (_dir, paths, entry) = replaced();
         let other = check(&paths, &entry, Some(SystemId(8))).unwrap_err();
         assert!(other.to_string().contains("of another cluster"), "{other}");
         let aside =
-            restore(warrant(&paths, stopped(&paths), request(&paths)).unwrap(), &entry, Lsn(77)).unwrap();
+            restore(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap(), &entry, Lsn(77))
+                .unwrap();
         assert_eq!((text(&paths.data_dir), text(&aside.join("data"))), ("old".into(), "new".into()));
         assert!(!entry.exists());
-        let mark = Work::Rewind.read(&paths).unwrap().unwrap();
+        let mark = UnfinishedWork::Rewind.read(&paths).unwrap().unwrap();
         assert_eq!((mark.floor, mark.done, mark.restored), (Some(77), true, true));
         let kinds: Vec<_> =
             list::list(&paths.beside(".quarantine")).unwrap().iter().map(|found| found.kind).collect();
         assert_eq!(kinds, ["retired"]);
         // Restore the other directory again.
-        restore(warrant(&paths, stopped(&paths), request(&paths)).unwrap(), &aside, Lsn(78)).unwrap();
+        restore(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap(), &aside, Lsn(78)).unwrap();
         assert_eq!(text(&paths.data_dir), "new");
     }
 
     /// After a crash in any state, one directory is in use and the other is complete in the
     /// quarantine.
     #[test]
-    fn a_crash_loses_neither() {
+    fn a_crash_during_a_restore_loses_no_directory() {
         type Step = fn(&Paths, &Path, &Path);
         let steps: [(Step, &str); 5] = [
             (|_, _, _| {}, "new"),
@@ -248,7 +257,7 @@ mod tests {
             let (system, inode) = lasting(&data).unwrap();
             let ticket = Ticket {
                 moves: vec![planned(&paths.data_dir, &aside.join("data")).unwrap()],
-                restoration: Some(Renewal {
+                restoration: Some(ReplacementDir {
                     incoming: data.clone(),
                     system,
                     inode,
@@ -282,8 +291,8 @@ mod restore_parts_tests {
     use crate::data_dir::quarantine::{make_private, planned_aside};
     use crate::data_dir::restore::restore;
     use crate::data_dir::tests::{directory, make, request, stopped};
-    use crate::data_dir::{complete_interrupted, list, retire, warrant};
-    use crate::postgres::unfinished::Work;
+    use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
+    use crate::postgres::unfinished::UnfinishedWork;
 
     const PARTS: [(&str, &str); 2] = [("pg_tblspc/16400", "space"), ("pg_wal", "log")];
 
@@ -302,7 +311,7 @@ mod restore_parts_tests {
     fn replaced() -> (tempfile::TempDir, Paths, PathBuf) {
         let (dir, paths) = directory();
         furnish(&paths, "old");
-        let entry = retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+        let entry = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
         make(&paths.data_dir);
         furnish(&paths, "new");
         (dir, paths, entry.entry().to_owned())
@@ -321,17 +330,17 @@ mod restore_parts_tests {
         list::list(&paths.beside(".quarantine")).unwrap().iter().map(|found| found.kind).collect()
     }
 
-    fn put_back(paths: &Paths, entry: &Path) -> Result<PathBuf, CustodyError> {
-        restore(warrant(paths, stopped(paths), request(paths)).unwrap(), entry, Lsn(77))
+    fn put_back(paths: &Paths, entry: &Path) -> Result<PathBuf, DataDirError> {
+        restore(removal_permit(paths, stopped(paths), request(paths)).unwrap(), entry, Lsn(77))
     }
 
     #[test]
-    fn it_comes_back_with_all_its_parts_and_what_was_there_is_kept() {
+    fn a_restore_brings_back_outside_parts_and_keeps_the_old_ones() {
         let (_dir, paths, entry) = replaced();
         let aside = put_back(&paths, &entry).unwrap();
         assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("old", vec!["retired"]));
         assert!(!entry.exists());
-        let mark = Work::Rewind.read(&paths).unwrap().unwrap();
+        let mark = UnfinishedWork::Rewind.read(&paths).unwrap().unwrap();
         assert_eq!((mark.floor, mark.done, mark.restored), (Some(77), true, true));
         put_back(&paths, &aside).unwrap();
         assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
@@ -354,7 +363,7 @@ mod restore_parts_tests {
     /// Tests a crash after each number of moves, before and after the ticket says that the path is
     /// empty.
     #[test]
-    fn a_crash_ends_with_all_of_one_of_them() {
+    fn a_crash_during_a_restore_does_not_mix_the_parts() {
         for done in 0..=6 {
             let (_dir, paths, entry) = replaced();
             let quarantine = paths.beside(".quarantine");

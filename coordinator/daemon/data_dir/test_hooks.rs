@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use crate::data_dir::CustodyError;
+use crate::data_dir::DataDirError;
 
 /// Deletes a retired directory and its ticket if the checks are off.
 #[cfg(feature = "canary")]
 #[allow(clippy::disallowed_methods, reason = "the fault itself, which the harness must find")]
-pub fn forget(entry: &Path) -> Result<(), CustodyError> {
+pub fn forget(entry: &Path) -> Result<(), DataDirError> {
     use fencing::test_faults::{Safety, lacks};
     match lacks(Safety::Proofs) {
         true => std::fs::remove_dir_all(entry).map_err(super::files("forgetting", entry)),
@@ -19,7 +19,7 @@ pub fn forget(entry: &Path) -> Result<(), CustodyError> {
 /// Keeps the retired directory.
 #[cfg(not(feature = "canary"))]
 #[allow(clippy::unnecessary_wraps, reason = "the other build's can fail")]
-pub const fn forget(_entry: &Path) -> Result<(), CustodyError> {
+pub const fn forget(_entry: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 

@@ -9,17 +9,18 @@ use std::path::Path;
 use config::NodeName;
 use coordinator::RemovalReason;
 use coordinator::data_dir::{
-    Content, LeaderAnswer, Leaders, Leadership, Permission, Promise, Refusal, Registered,
+    CommitGuarantee, LeaderAnswer, LeaderEvidence, LeaderTimelines, RegisteredCluster, RemovalRefusal,
+    RemovalSettings, WalEvidence,
 };
-use dcs::{Dcs, Epoch, Initialize, Keys, Lsn, MemoryStore, Moment, SystemId, Timeline};
+use dcs::{ClusterKeys, Dcs, Epoch, Initialize, Lsn, MemoryStore, Moment, SystemId, Timeline};
 
 use super::new_copy::is_empty;
 use super::*;
-use crate::postgres::{Found, Paths, Stopped, process};
+use crate::postgres::{FoundProcesses, Paths, Stopped, process};
 
 pub(crate) fn stopped(paths: &Paths) -> Stopped {
     match process::find(paths).unwrap() {
-        Found::Nothing(proof) => proof,
+        FoundProcesses::Nothing(proof) => proof,
         other => panic!("{other:?}"),
     }
 }
@@ -47,12 +48,12 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
-pub(crate) fn request(paths: &Paths) -> Request {
+pub(crate) fn request(paths: &Paths) -> RemovalRequest {
     let now = Moment::now();
-    Request {
+    RemovalRequest {
         quarantine: paths.beside(".quarantine"),
         identity_when_decided: identity(&paths.data_dir).ok(),
-        leadership: Some(Leadership {
+        leadership: Some(LeaderEvidence {
             me: name("n1"),
             leader: name("n2"),
             at: now,
@@ -64,10 +65,10 @@ pub(crate) fn request(paths: &Paths) -> Request {
         copy: None,
         turn: Some(turn(true)),
         content: Some(content()),
-        space: Some(Space { needed: 0, reserve: 0 }),
+        space: Some(RequiredSpace { needed: 0, reserve: 0 }),
         registered: None,
         known_names: Vec::new(),
-        permission: Permission {
+        permission: RemovalSettings {
             grounds: RemovalReason::Reinitialize,
             after_failed_rewind: false,
             when_diverged: false,
@@ -83,7 +84,7 @@ pub(crate) fn request(paths: &Paths) -> Request {
 
 /// Takes the cluster lock in its own store, for us or another member. Runs on its own thread,
 /// because the caller may already be in a runtime.
-pub(crate) fn turn(ours: bool) -> Turn {
+pub(crate) fn turn(ours: bool) -> LockAttempt {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(take_turn(ours))
@@ -92,36 +93,36 @@ pub(crate) fn turn(ours: bool) -> Turn {
     .unwrap()
 }
 
-async fn take_turn(ours: bool) -> Turn {
+async fn take_turn(ours: bool) -> LockAttempt {
     let patience = std::time::Duration::from_secs(1);
-    let dcs = Dcs::in_memory(MemoryStore::new(), Keys::new("service", "demo"), patience);
+    let dcs = Dcs::in_memory(MemoryStore::new(), ClusterKeys::new("service", "demo"), patience);
     if !ours {
         let session = dcs.open_session(patience * 60).await.unwrap();
         assert_eq!(dcs.take_turn(&session, "n3: rewind").await.unwrap(), None);
     }
-    let turn = Turn::wait(&dcs, patience * 60, &name("n1"), "a test", patience / 4).await.unwrap();
+    let turn = LockAttempt::wait(&dcs, patience * 60, &name("n1"), "a test", patience / 4).await.unwrap();
     assert_eq!(turn.evidence().is_ours, ours);
     turn
 }
 
 /// Content of a standby on the leader's timeline.
-pub(crate) fn content() -> Content {
+pub(crate) fn content() -> WalEvidence {
     let at = Moment::now();
-    Content {
+    WalEvidence {
         at,
         is_being_rewound: false,
         timeline: Timeline(1),
         end: Some(Lsn(100)),
         was_primary: false,
         switches: Vec::new(),
-        leaders: Some(Leaders {
+        leaders: Some(LeaderTimelines {
             member: name("n2"),
             at,
             timeline: Timeline(1),
             switches: Vec::new(),
             written: Lsn(100),
         }),
-        promise: Promise::Synchronous { whole: None },
+        promise: CommitGuarantee::Synchronous { whole: None },
     }
 }
 
@@ -145,21 +146,21 @@ fn everything(below: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-fn refused(paths: &Paths, request: Request) -> Refusal {
+fn refused(paths: &Paths, request: RemovalRequest) -> RemovalRefusal {
     let before = everything(paths.data_dir.parent().unwrap());
-    let outcome = warrant(paths, stopped(paths), request);
+    let outcome = removal_permit(paths, stopped(paths), request);
     assert_eq!(everything(paths.data_dir.parent().unwrap()), before, "a refusal changed something");
     match outcome.unwrap_err() {
-        CustodyError::Refused(refusal) => refusal,
+        DataDirError::Refused(refusal) => refusal,
         other => panic!("{other}"),
     }
 }
 
 #[test]
-fn with_every_proof_it_moves_aside_whole() {
+fn a_permitted_directory_is_quarantined_completely() {
     let (_dir, paths) = directory();
     let content = everything(&paths.data_dir).into_values().collect::<Vec<_>>();
-    let emptied = retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+    let emptied = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
     assert!(!paths.data_dir.exists() && is_empty(&paths).unwrap());
     assert_eq!(everything(&emptied.entry().join("data")).into_values().collect::<Vec<_>>(), content);
     let ticket = fs::read_to_string(emptied.entry().join("ticket.json")).unwrap();
@@ -176,78 +177,91 @@ fn a_missing_proof_refuses_and_changes_nothing() {
     let mut link = paths.clone();
     link.data_dir = dir.path().join("link");
     symlink(&paths.data_dir, &link.data_dir).unwrap();
-    assert_eq!(refused(&link, request(&paths)), Refusal::Link);
+    assert_eq!(refused(&link, request(&paths)), RemovalRefusal::Link);
     let mut relative = paths.clone();
     relative.data_dir = "pg/../pg".into();
-    let outcome = warrant(&relative, stopped(&relative), request(&paths)).unwrap_err();
-    assert!(matches!(outcome, CustodyError::Refused(Refusal::RelativePath)), "{outcome}");
+    let outcome = removal_permit(&relative, stopped(&relative), request(&paths)).unwrap_err();
+    assert!(matches!(outcome, DataDirError::Refused(RemovalRefusal::RelativePath)), "{outcome}");
     assert_eq!(
-        refused(&paths, Request { identity_when_decided: Some((1, 1)), ..request(&paths) }),
-        Refusal::Exchanged
+        refused(&paths, RemovalRequest { identity_when_decided: Some((1, 1)), ..request(&paths) }),
+        RemovalRefusal::Exchanged
     );
     fs::write(paths.data_dir.join("photos"), "dear").unwrap();
-    assert_eq!(refused(&paths, request(&paths)), Refusal::UnknownFiles("photos".into()));
+    assert_eq!(refused(&paths, request(&paths)), RemovalRefusal::UnknownFiles("photos".into()));
     fs::remove_file(paths.data_dir.join("photos")).unwrap();
     let control = fs::read(paths.data_dir.join("global/pg_control")).unwrap();
     fs::write(paths.data_dir.join("global/pg_control"), "short").unwrap();
-    assert_eq!(refused(&paths, request(&paths)), Refusal::UnreadableControl);
+    assert_eq!(refused(&paths, request(&paths)), RemovalRefusal::UnreadableControl);
     fs::write(paths.data_dir.join("global/pg_control"), control).unwrap();
     fs::remove_file(paths.data_dir.join("PG_VERSION")).unwrap();
-    assert_eq!(refused(&paths, request(&paths)), Refusal::NotPostgres);
+    assert_eq!(refused(&paths, request(&paths)), RemovalRefusal::NotPostgres);
     fs::write(paths.data_dir.join("PG_VERSION"), "15\n").unwrap();
     assert_eq!(
-        refused(&paths, Request { quarantine: "/proc/quarantine".into(), ..request(&paths) }),
-        Refusal::QuarantineElsewhere
+        refused(&paths, RemovalRequest { quarantine: "/proc/quarantine".into(), ..request(&paths) }),
+        RemovalRefusal::QuarantineElsewhere
     );
     // 2: another daemon holds the lock; the proof is of another directory.
     let held = super::permit::lock(&paths.data_dir).unwrap();
-    assert_eq!(refused(&paths, request(&paths)), Refusal::LockedByOthers);
+    assert_eq!(refused(&paths, request(&paths)), RemovalRefusal::LockedByOthers);
     drop(held);
     let elsewhere = Paths::new(dir.path().join("elsewhere"));
-    let outcome = warrant(&paths, stopped(&elsewhere), request(&paths)).unwrap_err();
-    assert!(matches!(outcome, CustodyError::Refused(Refusal::InUse)), "{outcome}");
+    let outcome = removal_permit(&paths, stopped(&elsewhere), request(&paths)).unwrap_err();
+    assert!(matches!(outcome, DataDirError::Refused(RemovalRefusal::InUse)), "{outcome}");
     // 3: the leader is unknown.
-    assert_eq!(refused(&paths, Request { leadership: None, ..request(&paths) }), Refusal::NotNamed);
+    assert_eq!(
+        refused(&paths, RemovalRequest { leadership: None, ..request(&paths) }),
+        RemovalRefusal::NotNamed
+    );
     // 4: another member has the lock. 5: unreplicated data. 6: no disk space.
-    let others = Request { turn: Some(turn(false)), ..request(&paths) };
-    assert_eq!(refused(&paths, others), Refusal::TurnOfAnother("n3: rewind".into()));
-    assert_eq!(refused(&paths, Request { content: None, ..request(&paths) }), Refusal::HistoryUnknown);
-    let ahead = Content { end: Some(Lsn(101)), ..content() };
-    let ahead = Request { content: Some(ahead), ..request(&paths) };
-    assert_eq!(refused(&paths, ahead), Refusal::AtRisk { fork: Lsn(100), end: Some(Lsn(101)) });
-    let wide = Request { space: Some(Space { needed: u64::MAX, reserve: 0 }), ..request(&paths) };
-    assert!(matches!(refused(&paths, wide), Refusal::NoRoom { needed: u64::MAX, .. }));
-    assert_eq!(refused(&paths, Request { space: None, ..request(&paths) }), Refusal::RoomUnknown);
+    let others = RemovalRequest { turn: Some(turn(false)), ..request(&paths) };
+    assert_eq!(refused(&paths, others), RemovalRefusal::TurnOfAnother("n3: rewind".into()));
+    assert_eq!(
+        refused(&paths, RemovalRequest { content: None, ..request(&paths) }),
+        RemovalRefusal::HistoryUnknown
+    );
+    let ahead = WalEvidence { end: Some(Lsn(101)), ..content() };
+    let ahead = RemovalRequest { content: Some(ahead), ..request(&paths) };
+    assert_eq!(refused(&paths, ahead), RemovalRefusal::AtRisk { fork: Lsn(100), end: Some(Lsn(101)) });
+    let wide =
+        RemovalRequest { space: Some(RequiredSpace { needed: u64::MAX, reserve: 0 }), ..request(&paths) };
+    assert!(matches!(refused(&paths, wide), RemovalRefusal::NoRoom { needed: u64::MAX, .. }));
+    assert_eq!(
+        refused(&paths, RemovalRequest { space: None, ..request(&paths) }),
+        RemovalRefusal::RoomUnknown
+    );
     // The directory is an unfinished bootstrap, but the store already contains the cluster.
-    let mut bootstrap = Request { leadership: None, ..request(&paths) };
+    let mut bootstrap = RemovalRequest { leadership: None, ..request(&paths) };
     (bootstrap.permission.grounds, bootstrap.permission.our_marker) =
         (RemovalReason::UnfinishedBootstrap, true);
     let initialize = Initialize::Done(SystemId(7));
-    bootstrap.registered = Some(Registered { at: Moment::now(), initialize });
-    assert_eq!(refused(&paths, bootstrap), Refusal::KnownToTheStore);
+    bootstrap.registered = Some(RegisteredCluster { at: Moment::now(), initialize });
+    assert_eq!(refused(&paths, bootstrap), RemovalRefusal::KnownToTheStore);
     // 7: an automatic removal that the settings do not allow.
     let mut automatic = request(&paths);
     automatic.permission.grounds = RemovalReason::Diverged;
-    assert_eq!(refused(&paths, automatic), Refusal::Setting("remove_data_directory_on_diverged_timelines"));
+    assert_eq!(
+        refused(&paths, automatic),
+        RemovalRefusal::Setting("remove_data_directory_on_diverged_timelines")
+    );
     // With all checks passed, the directory is moved.
-    retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+    retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
 }
 
 /// A change between the permit and the move prevents the move.
 #[test]
-fn a_warrant_is_checked_again_at_the_moment_of_use() {
+fn a_permit_is_checked_again_at_the_moment_of_use() {
     let (dir, paths) = directory();
-    let granted = warrant(&paths, stopped(&paths), request(&paths)).unwrap();
+    let granted = removal_permit(&paths, stopped(&paths), request(&paths)).unwrap();
     move_by_hand(&paths.data_dir, dir.path().join("mine")).unwrap();
     make(&paths.data_dir);
     let before = everything(dir.path());
     let error = retire(granted).unwrap_err();
-    assert!(matches!(error, CustodyError::Refused(Refusal::Exchanged)), "{error}");
+    assert!(matches!(error, DataDirError::Refused(RemovalRefusal::Exchanged)), "{error}");
     assert_eq!(everything(dir.path()), before);
 
-    let mut late = warrant(&paths, stopped(&paths), request(&paths)).unwrap();
+    let mut late = removal_permit(&paths, stopped(&paths), request(&paths)).unwrap();
     late.until = Moment::now() - std::time::Duration::from_secs(1);
-    assert!(matches!(retire(late).unwrap_err(), CustodyError::Expired { .. }));
+    assert!(matches!(retire(late).unwrap_err(), DataDirError::Expired { .. }));
     assert_eq!(everything(dir.path()), before);
 }
 
@@ -259,7 +273,7 @@ fn tablespaces_are_moved_aside_too() {
     fs::create_dir(&space).unwrap();
     fs::write(space.join("row"), "data").unwrap();
     symlink(&space, paths.data_dir.join("pg_tblspc/16384")).unwrap();
-    let emptied = retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+    let emptied = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
     assert!(!space.exists());
     let label = emptied.entry().file_name().unwrap().to_str().unwrap();
     let aside = dir.path().join(format!("space.retired-{label}"));
@@ -273,7 +287,7 @@ fn an_interrupted_retirement_is_completed_or_was_never_begun() {
     let space = dir.path().join("space");
     fs::create_dir(&space).unwrap();
     symlink(&space, paths.data_dir.join("pg_tblspc/16384")).unwrap();
-    let emptied = retire(warrant(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
+    let emptied = retire(removal_permit(&paths, stopped(&paths), request(&paths)).unwrap()).unwrap();
     let (quarantine, entry) = (paths.beside(".quarantine"), emptied.entry().to_owned());
     // Simulate a crash between the two moves.
     let label = entry.file_name().unwrap().to_str().unwrap().to_owned();
@@ -326,9 +340,9 @@ fn only_our_own_unfinished_work_is_removed() {
 
     fs::create_dir(paths.beside(".incoming")).unwrap();
     fs::write(paths.beside(".incoming").join("photos"), "dear").unwrap();
-    assert!(matches!(make_room(&paths).unwrap_err(), CustodyError::NotOurs { .. }));
+    assert!(matches!(make_room(&paths).unwrap_err(), DataDirError::NotOurs { .. }));
     assert!(paths.beside(".incoming").join("photos").exists());
 
     make(&paths.data_dir);
-    assert!(matches!(make_room(&paths).unwrap_err(), CustodyError::Occupied { .. }));
+    assert!(matches!(make_room(&paths).unwrap_err(), DataDirError::Occupied { .. }));
 }

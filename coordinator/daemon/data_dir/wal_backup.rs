@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use dcs::Lsn;
 
-use crate::data_dir::quarantine::Begun;
-use crate::data_dir::{CustodyError, files, purge};
+use crate::data_dir::quarantine::UnfinishedEntry;
+use crate::data_dir::{DataDirError, files, purge};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::files::{sync_file_systems, write};
-use crate::postgres::unfinished::Work;
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, Stopped};
 
 /// Proof that the WAL from a position on, the control file and the history files were copied
@@ -41,9 +41,9 @@ pub const PART: &str = "fork-wal";
 ///
 /// # Errors
 /// Fails if the quarantine is in the data directory.
-pub fn out_of_reach(paths: &Paths, quarantine: &Path) -> Result<(), CustodyError> {
+pub fn out_of_reach(paths: &Paths, quarantine: &Path) -> Result<(), DataDirError> {
     match quarantine.starts_with(&paths.data_dir) {
-        true => Err(CustodyError::WithinReach { quarantine: quarantine.to_owned() }),
+        true => Err(DataDirError::WithinReach { quarantine: quarantine.to_owned() }),
         false => Ok(()),
     }
 }
@@ -56,21 +56,21 @@ const CONTROL: &str = "global/pg_control";
 ///
 /// `from` is the redo point of the last checkpoint before the timelines diverged. If it is `None`,
 /// that WAL was already removed, and all remaining WAL is copied.
-pub fn capsule(
+pub fn saved_wal(
     paths: &Paths,
     stopped: &Stopped,
     quarantine: &Path,
     control: &ControlFile,
     from: Option<Lsn>,
-) -> Result<WalBackup, CustodyError> {
+) -> Result<WalBackup, DataDirError> {
     if stopped.data_dir() != paths.data_dir {
-        return Err(CustodyError::NotOurs { path: stopped.data_dir().to_owned() });
+        return Err(DataDirError::NotOurs { path: stopped.data_dir().to_owned() });
     }
     let text = format!("timeline {}\nfrom {}\n", control.timeline, from.unwrap_or_default());
     if let Some(directory) = made_before(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
     }
-    let begun = Begun::new(quarantine, "fork", PART, "a repair could lose it")?;
+    let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
     let target = begun.path().join("pg_wal");
     let wal = paths.data_dir.join("pg_wal");
     let copy_all = || {
@@ -115,15 +115,15 @@ fn made_before(paths: &Paths, quarantine: &Path, summary: &str) -> Option<PathBu
 
 /// Restores WAL files that an interrupted rewind damaged, because the next rewind must read them.
 /// Returns the backup, or `None` if no rewind was interrupted or the backup is missing. Blocking,
-/// like [`capsule`].
+/// like [`saved_wal`].
 ///
 /// # Errors
 /// Fails if a file cannot be read or written.
-pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, CustodyError> {
+pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, DataDirError> {
     if stopped.data_dir() != paths.data_dir {
-        return Err(CustodyError::NotOurs { path: stopped.data_dir().to_owned() });
+        return Err(DataDirError::NotOurs { path: stopped.data_dir().to_owned() });
     }
-    let read = Work::Rewind.read(paths).map_err(files("reading the mark of", &paths.data_dir))?;
+    let read = UnfinishedWork::Rewind.read(paths).map_err(files("reading the mark of", &paths.data_dir))?;
     let Some(directory) = read.filter(|mark| !mark.done).and_then(|mark| mark.log) else { return Ok(None) };
     let kept = WalBackup { directory };
     let log = kept.log();

@@ -57,7 +57,7 @@ impl Outage {
 
 /// A leader, as its records show it.
 #[derive(Debug, Clone)]
-struct Leading {
+struct RecordedLeader {
     name: NodeName,
     epoch: Epoch,
     state: String,
@@ -68,7 +68,7 @@ struct Leading {
     request: Option<Failover>,
 }
 
-impl Leading {
+impl RecordedLeader {
     fn look(&mut self, view: &ClusterView, now: Moment) {
         self.request = view.failover.as_ref().map(|request| request.value.clone());
         let Some(member) = view.members.get(&self.name) else { return };
@@ -101,7 +101,7 @@ fn is_due(request: &Failover) -> bool {
 /// The leader, and the end of the one before it.
 #[derive(Debug, Default)]
 pub(super) struct LastLeader {
-    leading: Option<Leading>,
+    leading: Option<RecordedLeader>,
     outage: Option<Outage>,
 }
 
@@ -123,7 +123,7 @@ impl LastLeader {
             outage.state.clone_from(&member.state);
         }
         if let Some(leader) = &view.leader {
-            let new = || Leading {
+            let new = || RecordedLeader {
                 name: leader.name.clone(),
                 epoch: leader.epoch,
                 state: RUNNING.to_owned(),

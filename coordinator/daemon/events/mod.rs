@@ -6,7 +6,7 @@
 //! there, or the event is in the file.
 
 mod last_leader;
-mod notebook;
+mod queue;
 mod send;
 
 use std::collections::BTreeMap;
@@ -14,16 +14,16 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api::status::{NodeStatus, PostgresState, Role};
+use api::status::{NodeStatus, PostgresRole, PostgresState};
 use config::{Hooks, NodeName};
-use coordinator::data_dir::approval::Request;
-use dcs::{Moment, Seen, Timeline};
+use coordinator::data_dir::approval::ApprovalRequest;
+use dcs::{Moment, Timeline, WatchedView};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::data_dir::approvals;
 use crate::events::last_leader::LastLeader;
-use crate::events::notebook::{Notebook, Way};
+use crate::events::queue::{EventQueue, EventReceiver};
 use crate::log::retries::Retries;
 use crate::postgres::{Paths, files, off_loop};
 use crate::settings::Settings;
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 /// What the main loop knows about this node.
 #[derive(Debug, Clone, PartialEq, Default)]
-struct Local {
+struct LocalState {
     hooks: Hooks,
     scope: String,
     name: Option<NodeName>,
@@ -47,14 +47,14 @@ struct Local {
     problems: BTreeMap<String, (String, String)>,
 }
 
-impl Local {
+impl LocalState {
     fn of(settings: &Settings, status: &NodeStatus) -> Self {
         let hooks = &settings.postgres.hooks;
         if !hooks.tell_events() {
             return Self::default();
         }
         let works = match status.role {
-            Role::StandbyLeader => status.state == PostgresState::Running,
+            PostgresRole::StandbyLeader => status.state == PostgresState::Running,
             _ => status.writable,
         };
         let server = status.server.as_ref();
@@ -76,13 +76,13 @@ impl Local {
 /// The events of this node. Clones are the same.
 #[derive(Debug, Clone, Default)]
 pub struct Events {
-    local: watch::Sender<Local>,
+    local: watch::Sender<LocalState>,
 }
 
 impl Events {
     /// Notes the settings and the state of this node. Called after each cycle; it never waits.
     pub fn note(&self, settings: &Settings, status: &NodeStatus) {
-        let now = Local::of(settings, status);
+        let now = LocalState::of(settings, status);
         self.local.send_if_modified(|local| {
             let changed = *local != now;
             *local = now;
@@ -91,14 +91,15 @@ impl Events {
     }
 
     /// Runs as long as the daemon.
-    pub async fn run(self, mut seen: watch::Receiver<Seen>, paths: Paths, retries: Retries) {
+    pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
         let mut changes = self.local.subscribe();
-        let mut desk: Option<Desk> = None;
+        let mut desk: Option<EventDispatcher> = None;
         loop {
             let local = changes.borrow_and_update().clone();
             let is_on = local.hooks.tell_events();
             let wake = if is_on {
-                let desk = desk.get_or_insert_with(|| Desk::open(&paths, &local.scope, retries.clone()));
+                let desk =
+                    desk.get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
                 let view = seen.borrow_and_update().view.clone();
                 let waiting = waiting(&paths).await;
                 desk.look(&local, view.as_deref(), &waiting);
@@ -118,7 +119,7 @@ impl Events {
     }
 }
 
-async fn settle(desk: Option<&mut Desk>) {
+async fn settle(desk: Option<&mut EventDispatcher>) {
     match desk {
         Some(desk) => desk.settle().await,
         None => std::future::pending().await,
@@ -127,37 +128,37 @@ async fn settle(desk: Option<&mut Desk>) {
 
 /// Returns the requests that wait for a second person. A file that cannot be read has none; the
 /// daemon reports it elsewhere.
-async fn waiting(paths: &Paths) -> Vec<Request> {
+async fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
     let paths = paths.clone();
     let read = off_loop(move || Ok(approvals::waiting(&paths)));
     tokio::time::timeout(PAUSE, read).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// The notebook, with its file and the events on their way.
-struct Desk {
+struct EventDispatcher {
     file: PathBuf,
-    book: Notebook,
+    book: EventQueue,
     last_leader: LastLeader,
     /// The content that the file has, or gets now.
     saved: Vec<u8>,
     /// Before this time it is not written again.
     save_at: Moment,
     saving: JoinSet<io::Result<()>>,
-    sending: JoinSet<(Way, String, Result<(), String>)>,
+    sending: JoinSet<(EventReceiver, String, Result<(), String>)>,
     retries: Retries,
 }
 
-impl Desk {
+impl EventDispatcher {
     fn open(paths: &Paths, scope: &str, retries: Retries) -> Self {
         let file = paths.beside(".events");
-        let book = Notebook::load(&file, scope);
+        let book = EventQueue::load(&file, scope);
         let (saving, sending) = (JoinSet::new(), JoinSet::new());
         let (saved, save_at, last_leader) = (Vec::new(), Moment::default(), LastLeader::default());
         Self { file, book, last_leader, saved, save_at, saving, sending, retries }
     }
 
     /// Finds new events, saves them, and begins to send what is due.
-    fn look(&mut self, local: &Local, view: Option<&dcs::ClusterView>, waiting: &[Request]) {
+    fn look(&mut self, local: &LocalState, view: Option<&dcs::ClusterView>, waiting: &[ApprovalRequest]) {
         let now = Moment::now();
         if let Some(view) = view {
             self.last_leader.look(view, local.ttl, now);

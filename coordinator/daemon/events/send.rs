@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::client::{Client, ClientSettings};
+use api::client::{ClientSettings, RestClient};
 use config::Hooks;
 
-use crate::events::notebook::{Event, Way};
+use crate::events::queue::{ClusterEvent, EventReceiver};
 use crate::os::operator_command;
 
 /// How long the command may run.
@@ -18,19 +18,19 @@ const WEBHOOK: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Returns the cause as text. The receiver may have the event all the same.
-pub(super) async fn send(hooks: &Hooks, way: Way, event: &Event) -> Result<(), String> {
+pub(super) async fn send(hooks: &Hooks, way: EventReceiver, event: &ClusterEvent) -> Result<(), String> {
     let body = serde_json::to_value(event).map_err(|error| error.to_string())?;
     match (way, &hooks.event_command, &hooks.event_webhook) {
-        (Way::Command, Some(line), _) => {
+        (EventReceiver::Command, Some(line), _) => {
             let program = operator_command::program("matriarch.event_command", line);
             let program = program.map_err(|error| format!("{error:#}"))?.input(format!("{body}\n"));
             let program = program.env("EVENT", &event.event).env("EVENT_CLUSTER", &event.cluster);
             let program = program.env("EVENT_TEXT", &event.text);
             program.succeed(COMMAND).await.map(drop).map_err(|error| error.to_string())
         }
-        (Way::Webhook, _, Some(url)) => {
+        (EventReceiver::Webhook, _, Some(url)) => {
             // This client has no login: the address does not belong to a member.
-            let client = Client::new(&ClientSettings::default()).map_err(|error| error.to_string())?;
+            let client = RestClient::new(&ClientSettings::default()).map_err(|error| error.to_string())?;
             // An error has the URL, which may contain a secret.
             let hidden = |text: String| text.replace(url.as_str(), "matriarch.event_webhook");
             let answer = client.ask("POST", url, Some(&body), WEBHOOK).await;

@@ -5,15 +5,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coordinator::{Control, ControlState, Data, Process, Unfinished};
+use coordinator::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use dcs::Moment;
 use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::instance::Instance;
-use crate::postgres::controldata::{ControlFile, Head, State};
+use crate::postgres::controldata::{ControlFile, ControlFileHead, DbState};
 use crate::postgres::process::PidFile;
-use crate::postgres::unfinished::{Mark, Work};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{Paths, controldata, paths, progress};
 use crate::settings::Settings;
 
@@ -26,13 +26,13 @@ const JUST_NOW: Duration = Duration::from_millis(500);
 
 /// The result of one read of the data directory.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct DataDirReading {
     /// Whether the directory has files.
-    pub contents: Contents,
+    pub contents: DataDirContents,
     /// Device and inode. `None` if the directory does not exist.
     pub identity: Option<(u64, u64)>,
     /// The first fields of `pg_control`.
-    pub head: Option<Head>,
+    pub head: Option<ControlFileHead>,
     /// `pg_control` exists.
     pub control: bool,
     /// If a server is running, it is shutting down and waits only for standbys.
@@ -46,22 +46,22 @@ pub struct Found {
     /// `backup_label` exists.
     pub backup_label: bool,
     /// The marker file of a rewind.
-    pub rewind: Option<Mark>,
+    pub rewind: Option<UnfinishedMark>,
     /// The marker file of a bootstrap.
-    pub bootstrap: Option<Mark>,
+    pub bootstrap: Option<UnfinishedMark>,
     /// The marker file of a deletion under a running primary.
-    pub vanished: Option<Mark>,
+    pub vanished: Option<UnfinishedMark>,
     /// `PG_VERSION` exists.
     pub version: bool,
     /// A socket or named pipe in the directory.
     pub special_file: Option<String>,
     /// Free space for Postgres.
-    room: Room,
+    room: FreeSpace,
 }
 
 /// Whether the data directory has files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Contents {
+pub enum DataDirContents {
     /// It is empty or does not exist.
     Nothing,
     /// It has files.
@@ -72,23 +72,24 @@ pub enum Contents {
 
 /// The last result, and the read in progress.
 #[derive(Debug, Default)]
-pub struct Disk {
-    found: Option<(Moment, Found)>,
-    looking: JoinSet<Found>,
+pub struct DataDirReader {
+    found: Option<(Moment, DataDirReading)>,
+    looking: JoinSet<DataDirReading>,
     since: Moment,
     /// The data changed after the current read had started.
     stale: bool,
     /// The last known free space. It is kept when the other results are discarded.
-    room: Room,
+    room: FreeSpace,
 }
 
-impl Disk {
+impl DataDirReader {
     /// Reads the directory again if the last result is old, or if `now` is true.
     pub async fn look(&mut self, paths: &Paths, now: bool) {
         let at = Moment::now();
         let before = self.room;
-        let readable = self.found().is_none_or(|found| !matches!(found.contents, Contents::Unreadable(_)));
-        let lately = if before == Room::Enough && readable { LATELY } else { JUST_NOW };
+        let readable =
+            self.found().is_none_or(|found| !matches!(found.contents, DataDirContents::Unreadable(_)));
+        let lately = if before == FreeSpace::Enough && readable { LATELY } else { JUST_NOW };
         if !now && self.found.as_ref().is_some_and(|(seen, _)| at.since(*seen) < lately) {
             return;
         }
@@ -126,7 +127,7 @@ impl Disk {
     }
 
     /// The last result.
-    pub fn found(&self) -> Option<&Found> {
+    pub fn found(&self) -> Option<&DataDirReading> {
         self.found.as_ref().map(|(_, found)| found)
     }
 
@@ -136,16 +137,18 @@ impl Disk {
     }
 }
 
-fn read(paths: &Paths, before: Room) -> Found {
+fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
     // A marker that cannot be read may forbid a start, so then nothing is known of the directory.
-    let marks = Work::Rewind.read(paths).and_then(|rewind| Ok((rewind, Work::Bootstrap.read(paths)?)));
+    let marks = UnfinishedWork::Rewind
+        .read(paths)
+        .and_then(|rewind| Ok((rewind, UnfinishedWork::Bootstrap.read(paths)?)));
     let (contents, (rewind, bootstrap)) = match marks {
         Ok(marks) => (contents(paths), marks),
         Err(error) => {
-            (Contents::Unreadable(format!("a marker beside it cannot be read: {error}")), (None, None))
+            (DataDirContents::Unreadable(format!("a marker beside it cannot be read: {error}")), (None, None))
         }
     };
-    Found {
+    DataDirReading {
         contents,
         identity: data_dir::identity(&paths.data_dir).ok(),
         head: controldata::head(&paths.data_dir),
@@ -158,18 +161,18 @@ fn read(paths: &Paths, before: Room) -> Found {
         rewind,
         bootstrap,
         // An unreadable marker is ignored here, because it is no reason to stop a healthy primary.
-        vanished: Work::Vanished.read(paths).ok().flatten(),
+        vanished: UnfinishedWork::Vanished.read(paths).ok().flatten(),
         version: paths.data_dir.join("PG_VERSION").exists(),
         special_file: paths::special_file(&paths.data_dir),
-        room: Room::look(paths, before),
+        room: FreeSpace::look(paths, before),
     }
 }
 
-fn contents(paths: &Paths) -> Contents {
+fn contents(paths: &Paths) -> DataDirContents {
     match data_dir::is_empty(paths) {
-        Ok(true) => Contents::Nothing,
-        Ok(false) => Contents::Something,
-        Err(error) => Contents::Unreadable(error.to_string()),
+        Ok(true) => DataDirContents::Nothing,
+        Ok(false) => DataDirContents::Something,
+        Err(error) => DataDirContents::Unreadable(error.to_string()),
     }
 }
 
@@ -183,7 +186,7 @@ const LITTLE: u64 = 4 << 30;
 
 /// The free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Room {
+pub enum FreeSpace {
     /// The volume is full: clients get errors for writes that need space.
     Nothing,
     /// The volume may soon be full.
@@ -193,7 +196,7 @@ pub enum Room {
     Enough,
 }
 
-impl Room {
+impl FreeSpace {
     /// Returns the current free space. `before` is the previous result.
     pub fn look(paths: &Paths, before: Self) -> Self {
         let places = [paths.data_dir.clone(), paths.data_dir.join("pg_wal")];
@@ -244,7 +247,7 @@ const HUNG: Duration = Duration::from_secs(10);
 
 impl Instance {
     /// The last read of the data directory.
-    pub fn disk(&self) -> &Disk {
+    pub fn disk(&self) -> &DataDirReader {
         &self.disk
     }
 
@@ -254,33 +257,36 @@ impl Instance {
     }
 
     /// The current state of the data directory.
-    pub fn data(&self, settings: &Settings, unfinished: Option<Unfinished>) -> Data {
+    pub fn data(&self, settings: &Settings, unfinished: Option<Unfinished>) -> DataDirState {
         let dir = settings.paths.data_dir.display();
         let hangs = self.disk.hangs();
         if hangs >= settings.cluster.ttl.max(HUNG) {
-            return Data::Unreadable(format!("{dir}: the disk has not answered for {} s", hangs.as_secs()));
+            return DataDirState::Unreadable(format!(
+                "{dir}: the disk has not answered for {} s",
+                hangs.as_secs()
+            ));
         }
-        let Some(found) = self.disk.found() else { return Data::Unseen };
+        let Some(found) = self.disk.found() else { return DataDirState::Unseen };
         match &found.contents {
-            Contents::Nothing => return Data::Empty,
-            Contents::Unreadable(why) => return Data::Unreadable(format!("{dir}: {why}")),
-            Contents::Something => {}
+            DataDirContents::Nothing => return DataDirState::Empty,
+            DataDirContents::Unreadable(why) => return DataDirState::Unreadable(format!("{dir}: {why}")),
+            DataDirContents::Something => {}
         }
         if let Some(unfinished) = unfinished {
-            return Data::Unfinished(unfinished);
+            return DataDirState::Unfinished(unfinished);
         }
         let Some(head) = found.head else {
             return match found.control {
-                true => Data::Damaged(format!("{dir}: its global/pg_control cannot be read")),
-                false => Data::Unreadable(format!("{dir}: it holds files, but no global/pg_control")),
+                true => DataDirState::Damaged(format!("{dir}: its global/pg_control cannot be read")),
+                false => DataDirState::Unreadable(format!("{dir}: it holds files, but no global/pg_control")),
             };
         };
-        Data::Present(Control {
+        DataDirState::Present(ControlData {
             system_id: head.system_id,
             state: match state(head.state) {
                 // During a start, `pg_control` shows recovery only for a part of the time.
                 ControlState::InProduction | ControlState::Other
-                    if found.starting && self.process == Some(Process::Postmaster) =>
+                    if found.starting && self.process == Some(ProcessState::Postmaster) =>
                 {
                     ControlState::InCrashRecovery
                 }
@@ -305,13 +311,13 @@ impl Instance {
     }
 }
 
-fn state(state: State) -> ControlState {
+fn state(state: DbState) -> ControlState {
     match state {
-        State::ShutDown => ControlState::ShutDown,
-        State::ShutDownInRecovery => ControlState::ShutDownInRecovery,
-        State::InArchiveRecovery => ControlState::InArchiveRecovery,
-        State::InProduction => ControlState::InProduction,
-        State::InCrashRecovery => ControlState::InCrashRecovery,
+        DbState::ShutDown => ControlState::ShutDown,
+        DbState::ShutDownInRecovery => ControlState::ShutDownInRecovery,
+        DbState::InArchiveRecovery => ControlState::InArchiveRecovery,
+        DbState::InProduction => ControlState::InProduction,
+        DbState::InCrashRecovery => ControlState::InCrashRecovery,
         _ => ControlState::Other,
     }
 }
@@ -321,14 +327,14 @@ mod tests {
 
     /// F108.
     #[tokio::test]
-    async fn a_disk_that_hangs_holds_nobody_up() {
+    async fn a_hung_disk_does_not_block_the_main_loop() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
-        let mut disk = Disk::default();
+        let mut disk = DataDirReader::default();
         while disk.found().is_none() {
             disk.look(&paths, true).await;
         }
-        assert_eq!(disk.found().unwrap().contents, Contents::Nothing);
+        assert_eq!(disk.found().unwrap().contents, DataDirContents::Nothing);
         assert_eq!(disk.hangs(), Duration::ZERO);
         // Reading a named pipe without a writer blocks forever.
         let pipe = paths.beside(".rewind");
@@ -356,13 +362,13 @@ mod free_space_tests {
     use super::*;
 
     #[test]
-    fn a_little_that_was_freed_is_no_room_yet() {
+    fn a_disk_stays_full_if_little_space_is_freed() {
         let seen = [5 << 30, 100 << 20, 4096, 16 << 20, 65 << 20, 16 << 20].into_iter();
-        let told = seen.scan(Room::default(), |before, free| {
-            *before = Room::of(free, *before);
+        let told = seen.scan(FreeSpace::default(), |before, free| {
+            *before = FreeSpace::of(free, *before);
             Some(*before)
         });
-        use Room::{Enough, Little, Nothing};
+        use FreeSpace::{Enough, Little, Nothing};
         assert_eq!(told.collect::<Vec<_>>(), [Enough, Little, Nothing, Nothing, Little, Little]);
     }
 }

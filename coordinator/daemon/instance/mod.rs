@@ -5,16 +5,16 @@ pub(crate) mod data_dir;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinator::{Process, Upstream};
+use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
 
-use crate::instance::data_dir::Disk;
+use crate::instance::data_dir::DataDirReader;
 use crate::lease::chain;
 use crate::log::RateLimit;
 use crate::postgres::controldata::ControlFile;
-use crate::postgres::process::{Found, PidFile, Postmaster};
-use crate::postgres::progress::Rate;
-use crate::postgres::query::{Session, Terms};
+use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
+use crate::postgres::progress::ReplayRate;
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::status_query::ServerStatus;
 use crate::postgres::{controldata, process, start_stop, status_query};
 use crate::settings::Settings;
@@ -46,9 +46,9 @@ const RETRY: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub struct Instance {
     postmaster: Option<Arc<Postmaster>>,
-    session: Option<Arc<Session>>,
+    session: Option<Arc<PostgresSession>>,
     look: Option<(Moment, ServerStatus)>,
-    process: Option<Process>,
+    process: Option<ProcessState>,
     /// Consecutive status queries without an answer.
     misses: u32,
     silent_since: Option<Moment>,
@@ -72,13 +72,13 @@ pub struct Instance {
     /// When the standby last replayed more, and its position.
     replayed: (Moment, Lsn),
     /// Speed of the last recovery.
-    rate: Rate,
+    rate: ReplayRate,
     /// The highest timeline of this server so far.
     timeline: Timeline,
     control: Option<ControlFile>,
     /// The upstream server in the configuration files.
     following: Option<Option<Upstream>>,
-    disk: Disk,
+    disk: DataDirReader,
     /// When a new connection last succeeded.
     open: Moment,
     /// Since when new connections fail.
@@ -115,10 +115,10 @@ impl Instance {
 
     fn find(&mut self, settings: &Settings) {
         match process::find(&settings.paths) {
-            Ok(Found::Running(postmaster)) => self.started(Arc::new(postmaster), None),
-            Ok(Found::Leftovers) => self.process = Some(Process::Remnants),
-            Ok(Found::Nothing(_)) => {
-                self.process = Some(Process::Gone);
+            Ok(FoundProcesses::Running(postmaster)) => self.started(Arc::new(postmaster), None),
+            Ok(FoundProcesses::Leftovers) => self.process = Some(ProcessState::Remnants),
+            Ok(FoundProcesses::Nothing(_)) => {
+                self.process = Some(ProcessState::Gone);
                 // The server ended before the daemon started, at the latest now.
                 self.down.get_or_insert_with(Moment::now);
             }
@@ -129,7 +129,7 @@ impl Instance {
                 if self.said.news("processes", &error, Moment::now()) {
                     tracing::warn!(error, "the processes of the instance cannot be listed");
                 }
-                self.process.get_or_insert(Process::Remnants);
+                self.process.get_or_insert(ProcessState::Remnants);
             }
         }
     }
@@ -147,7 +147,7 @@ impl Instance {
 
     /// Interval until the next check without an event. `waits` means that commits wait for a
     /// standby, which may have failed.
-    pub fn pulse(&self, waits: bool) -> Duration {
+    pub fn check_interval(&self, waits: bool) -> Duration {
         let lets_in = self.shut.is_none() && self.locked_out.is_none();
         match &self.look {
             Some((_, look)) if self.still && (look.in_recovery || (lets_in && !waits)) => CALM,
@@ -177,7 +177,7 @@ impl Instance {
     pub fn started(&mut self, postmaster: Arc<Postmaster>, following: Option<Option<Upstream>>) {
         self.rate = postmaster.recovered().unwrap_or(self.rate);
         self.postmaster = Some(postmaster);
-        self.process = Some(Process::Postmaster);
+        self.process = Some(ProcessState::Postmaster);
         (self.session, self.look, self.control) = (None, None, None);
         self.timeline = Timeline::default();
         (self.silent_since, self.misses) = (None, 0);
@@ -240,7 +240,7 @@ impl Instance {
     }
 
     /// The monitoring session.
-    pub fn session(&self) -> Option<Arc<Session>> {
+    pub fn session(&self) -> Option<Arc<PostgresSession>> {
         self.session.clone()
     }
 
@@ -250,8 +250,8 @@ impl Instance {
     }
 
     /// The state of the processes.
-    pub fn process(&self) -> Process {
-        self.process.unwrap_or(Process::Remnants)
+    pub fn process(&self) -> ProcessState {
+        self.process.unwrap_or(ProcessState::Remnants)
     }
 
     /// Since when the server has not answered queries.
@@ -350,7 +350,7 @@ impl Instance {
     }
 
     /// Returns the current session or a new one. If the login fails, stores the reason.
-    async fn enter(&mut self, settings: &Settings, now: Moment) -> Option<Arc<Session>> {
+    async fn enter(&mut self, settings: &Settings, now: Moment) -> Option<Arc<PostgresSession>> {
         self.session = self.session.take().filter(|session| session.is_usable());
         if self.session.is_some() {
             return self.session.clone();
@@ -363,8 +363,8 @@ impl Instance {
         }
         // The first timeout is reported at once, but later tries wait longer. On an overloaded host
         // no answer would be in time otherwise.
-        let terms = Terms::after_misses(LOOK, self.misses);
-        match Session::open(&settings.local(), terms).await {
+        let terms = SessionTimeouts::after_misses(LOOK, self.misses);
+        match PostgresSession::open(&settings.local(), terms).await {
             Ok(session) => {
                 self.session = Some(Arc::new(session));
                 (self.open, self.shut, self.locked_out) = (now, None, None);

@@ -6,16 +6,16 @@ use std::fs;
 use std::io;
 use std::time::Duration;
 
-use config::{Ability, quantity};
+use config::{VersionFeature, quantity};
 use coordinator::Upstream;
 
 use crate::data_dir::{free_space, list};
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 use crate::jobs::repair::{RewindError, failed};
 use crate::log::retries::Retries;
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
-use crate::postgres::controldata::State;
+use crate::postgres::controldata::DbState;
 use crate::postgres::{
     Paths, Postmaster, conf, controldata, files, off_loop, replication, start_stop, waldump,
 };
@@ -25,13 +25,13 @@ use crate::settings::Settings;
 const RESTORE: &str = "restore_command";
 
 /// Returns `archive_command` if archiving is on.
-pub async fn command(context: &Context) -> Option<String> {
+pub async fn command(context: &JobContext) -> Option<String> {
     let mode = setting(context, "archive_mode").await?;
     if mode == "off" { None } else { setting(context, "archive_command").await }
 }
 
 /// Returns a parameter from the files of the stopped server, or else from the configuration.
-pub async fn setting(context: &Context, name: &str) -> Option<String> {
+pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
     let own = &context.settings.postgres;
     let configured = own.parameters.get(name).or_else(|| own.recovery_conf.get(name));
     read_parameter(&context.settings.paths, name).await.or_else(|| configured.cloned())
@@ -85,12 +85,16 @@ fn room(paths: &Paths, reserve: u64) -> std::io::Result<Option<u64>> {
 }
 
 /// WAL files that a demoted server still had to archive at the last check.
-pub type Backlog = Vec<String>;
+pub type ArchiveBacklog = Vec<String>;
 
 /// Archives WAL that this server wrote as primary, now that it is a standby. Postgres does not do
 /// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
 /// true if the archive has just taken the last one.
-pub async fn catch_up(context: &Context, before: Backlog, retries: &Retries) -> (Backlog, bool) {
+pub async fn catch_up(
+    context: &JobContext,
+    before: ArchiveBacklog,
+    retries: &Retries,
+) -> (ArchiveBacklog, bool) {
     let paths = context.settings.paths.clone();
     let (looked, of) = (paths.clone(), paths.clone());
     let is_standby = move || of.standby_signal().exists();
@@ -106,9 +110,9 @@ pub async fn catch_up(context: &Context, before: Backlog, retries: &Retries) -> 
     let idle = !is_standby() || (waiting.is_empty() && before.is_empty());
     if idle || setting(context, "archive_mode").await.as_deref() != Some("on") {
         retries.succeeded(CATCH_UP);
-        return (Backlog::new(), false);
+        return (ArchiveBacklog::new(), false);
     }
-    let Some(command) = command(context).await else { return (Backlog::new(), false) };
+    let Some(command) = command(context).await else { return (ArchiveBacklog::new(), false) };
     let lost = gone(&paths, &before).await;
     if !lost.is_empty() {
         let what = format!("{} was never archived, and Postgres has removed it", lost.join(", "));
@@ -159,7 +163,7 @@ async fn gone(paths: &Paths, names: &[String]) -> Vec<String> {
 
 /// Archives the remaining WAL of a stopped server before its data directory is replaced. Stops if
 /// the archive does not answer.
-pub async fn before_replacing(context: &Context) {
+pub async fn before_replacing(context: &JobContext) {
     let paths = &context.settings.paths;
     let looked = paths.clone();
     let waiting = off_loop(move || unarchived(&looked)).await.unwrap_or_default();
@@ -182,10 +186,10 @@ pub async fn before_replacing(context: &Context) {
 
 /// Archives the last checkpoint of a primary that becomes part of a standby cluster. Postgres does
 /// not archive it. Without it, a site that reads only the archive would diverge from this cluster.
-pub async fn last_checkpoint(context: &Context) {
+pub async fn last_checkpoint(context: &JobContext) {
     let paths = &context.settings.paths;
     let Ok(control) = controldata::read(paths).await else { return };
-    if control.state != State::ShutDown {
+    if control.state != DbState::ShutDown {
         return;
     }
     let Some(command) = command(context).await else { return };
@@ -206,12 +210,12 @@ pub async fn last_checkpoint(context: &Context) {
 
 /// Makes `restore_command` fail for damaged WAL files. At the end of recovery Postgres reads the
 /// last file again from the archive. If that copy is incomplete, each promotion fails.
-pub async fn sift(context: &Context, postmaster: &Postmaster) -> anyhow::Result<()> {
+pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
     let Some(command) = setting(context, RESTORE).await.filter(|command| !command.is_empty()) else {
         return Ok(());
     };
     let settings = &context.settings;
-    if !Ability::RestoreByReload.of(settings.version) {
+    if !VersionFeature::RestoreByReload.of(settings.version) {
         return Ok(());
     }
     let control = controldata::read(&settings.paths).await?;

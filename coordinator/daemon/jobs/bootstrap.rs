@@ -11,24 +11,24 @@ use coordinator::RemovalReason;
 use dcs::{Epoch, Initialize};
 
 use crate::data_dir;
-use crate::jobs::initdb_clone::Source;
+use crate::jobs::initdb_clone::CloneSource;
 use crate::jobs::start_stop::start_primary;
-use crate::jobs::{Context, JobEffect, archive, bootstrap, initdb_clone, quarantine_worker, start_stop};
+use crate::jobs::{JobContext, JobEffect, archive, bootstrap, initdb_clone, quarantine_worker, start_stop};
 use crate::os::operator_command;
-use crate::postgres::progress::{Doing, Progress};
-use crate::postgres::query::{Session, Terms};
+use crate::postgres::progress::{ClonePhase, CloneProgress};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::start_stop::wait_ready;
-use crate::postgres::unfinished::{Mark, Work};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{
-    Postmaster, Target, conf, conninfo, controldata, files, initdb, off_loop, parameters, paths,
+    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, off_loop, parameters, paths,
 };
 
 /// Time limit for creating a role.
 const ROLE: Duration = Duration::from_secs(30);
 
 /// Starts the new cluster as primary, while this node holds the leader lease.
-pub async fn first_start(context: &Context, epoch: Epoch) -> anyhow::Result<JobEffect> {
-    let custom = matches!(context.settings.node.bootstrap.method, config::Method::Custom(_));
+pub async fn first_start(context: &JobContext, epoch: Epoch) -> anyhow::Result<JobEffect> {
+    let custom = matches!(context.settings.node.bootstrap.method, config::BootstrapMethod::Custom(_));
     if custom {
         recover(context, epoch).await?;
     }
@@ -41,10 +41,11 @@ pub async fn first_start(context: &Context, epoch: Epoch) -> anyhow::Result<JobE
 }
 
 /// Starts a stopped primary again. A restored backup recovers first.
-pub async fn start_in_place(context: &Context, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
+pub async fn start_in_place(context: &JobContext, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
     let paths = &context.settings.paths;
     // Continue a bootstrap from a backup that was interrupted.
-    let (restored, begun) = (paths.recovery_signal().exists(), Work::Bootstrap.read(paths)?.is_some());
+    let (restored, begun) =
+        (paths.recovery_signal().exists(), UnfinishedWork::Bootstrap.read(paths)?.is_some());
     if restored {
         recover(context, epoch).await?;
     }
@@ -56,7 +57,7 @@ pub async fn start_in_place(context: &Context, epoch: Epoch, closed: bool) -> an
 }
 
 /// Creates the configured roles and runs the operator's command.
-async fn complete(context: &Context, bootstraps: bool) -> anyhow::Result<()> {
+async fn complete(context: &JobContext, bootstraps: bool) -> anyhow::Result<()> {
     let settings = &context.settings;
     // The command may create the other roles itself, as with Patroni. Then they are only changed.
     if let Some(command) = settings.node.bootstrap.post_bootstrap.as_ref().filter(|_| bootstraps) {
@@ -64,24 +65,32 @@ async fn complete(context: &Context, bootstraps: bool) -> anyhow::Result<()> {
     }
     make_roles(context, &settings.local()).await?;
     let paths = settings.paths.clone();
-    off_loop(move || Work::Bootstrap.clear(&paths)).await?;
+    off_loop(move || UnfinishedWork::Bootstrap.clear(&paths)).await?;
     Ok(())
 }
 
 /// Creates the configured superuser, if it has a password.
-pub(super) async fn make_superuser(context: &Context, server: &Target) -> anyhow::Result<()> {
+pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
     let superuser = &context.settings.node.postgresql.superuser;
     if superuser.password.is_none() {
         return Ok(());
     }
-    let session = Session::open(server, Terms { statement_timeout: ROLE, ..Terms::default() }).await?;
+    let session = PostgresSession::open(
+        server,
+        SessionTimeouts { statement_timeout: ROLE, ..SessionTimeouts::default() },
+    )
+    .await?;
     initdb::ensure(&session, &superuser.username, superuser.password.as_ref(), &["SUPERUSER"]).await?;
     Ok(())
 }
 
 /// Creates the other configured roles with their passwords and rights (P193).
-async fn make_roles(context: &Context, server: &Target) -> anyhow::Result<()> {
-    let session = Session::open(server, Terms { statement_timeout: ROLE, ..Terms::default() }).await?;
+async fn make_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
+    let session = PostgresSession::open(
+        server,
+        SessionTimeouts { statement_timeout: ROLE, ..SessionTimeouts::default() },
+    )
+    .await?;
     let postgresql = &context.settings.node.postgresql;
     let superuser = &postgresql.superuser;
     let replication = &postgresql.replication;
@@ -99,7 +108,7 @@ async fn make_roles(context: &Context, server: &Target) -> anyhow::Result<()> {
 }
 
 /// Runs the operator's command with the connection string as its only argument, as Patroni does.
-async fn post_bootstrap(context: &Context, command: &str) -> anyhow::Result<()> {
+async fn post_bootstrap(context: &JobContext, command: &str) -> anyhow::Result<()> {
     let settings = &context.settings;
     let target = settings.local();
     let written = conninfo::write_pgpass(&settings.paths.pgpass, &[&target])?;
@@ -132,7 +141,7 @@ const ACTION: &str = "recovery_target_action";
 
 /// Recovers a restored backup with the recovery settings that the restore tool wrote. Clients
 /// cannot connect. The server is stopped after recovery and then started as a normal primary.
-pub async fn recover(context: &Context, epoch: Epoch) -> anyhow::Result<()> {
+pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let settings = &context.settings;
     // Without `recovery.signal` it only recovers from its own WAL, as after a crash.
     let asked = settings.paths.recovery_signal().exists();
@@ -173,13 +182,13 @@ pub async fn recover(context: &Context, epoch: Epoch) -> anyhow::Result<()> {
             .await
             .context("the restored server did not recover")?;
         // The socket is in the data directory, whose path may be too long for a socket address.
-        let target = Target { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
+        let target = ConnectTarget { host: format!("/proc/{}/cwd", postmaster.pid()), ..settings.local() };
         let ended = tokio::select! {
             ended = end_of_recovery(context, &target), if pauses => ended?,
             () = postmaster.exited(), if pauses => anyhow::bail!("the restored server ended before it had recovered. {}", log(context, &postmaster)),
             else => true,
         };
-        context.progress.send_replace(Progress::default());
+        context.progress.send_replace(CloneProgress::default());
         if ended {
             bootstrap::make_superuser(context, &target).await?;
         }
@@ -190,12 +199,12 @@ pub async fn recover(context: &Context, epoch: Epoch) -> anyhow::Result<()> {
     }
 }
 
-fn log(context: &Context, postmaster: &Postmaster) -> String {
+fn log(context: &JobContext, postmaster: &Postmaster) -> String {
     crate::postgres::start_stop::log_tail(&context.settings.paths.log, postmaster.log_from())
 }
 
 /// Reads the recovery target and the action at the target.
-async fn recovery_target(context: &Context) -> BTreeMap<&'static str, String> {
+async fn recovery_target(context: &JobContext) -> BTreeMap<&'static str, String> {
     let mut set = BTreeMap::new();
     for name in TARGETS.into_iter().chain([ACTION]) {
         if let Some(value) = archive::setting(context, name).await {
@@ -213,11 +222,11 @@ fn pauses_at(set: &BTreeMap<&'static str, String>) -> bool {
 
 /// Waits until recovery has ended. A pause at the target has no time limit. Returns `false` if the
 /// server must restart with larger settings, because the old primary raised them later.
-async fn end_of_recovery(context: &Context, target: &Target) -> anyhow::Result<bool> {
+async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow::Result<bool> {
     let settings = &context.settings;
     let mut told = false;
     loop {
-        if let Ok(session) = Session::open(target, Terms::default()).await {
+        if let Ok(session) = PostgresSession::open(target, SessionTimeouts::default()).await {
             let look = session.look().await.ok();
             if look.as_ref().is_some_and(|look| !look.in_recovery) {
                 return Ok(true);
@@ -228,7 +237,7 @@ async fn end_of_recovery(context: &Context, target: &Target) -> anyhow::Result<b
                     return Ok(false);
                 }
                 told = true;
-                context.progress.send_replace(Progress::begin(Doing::Paused));
+                context.progress.send_replace(CloneProgress::begin(ClonePhase::Paused));
                 tracing::warn!(
                     "the restored server is paused at its recovery target and can be read (psql -h {} -p {} -U {}): to let it go on and \
                      lead, run SELECT pg_wal_replay_resume() there",
@@ -243,7 +252,7 @@ async fn end_of_recovery(context: &Context, target: &Target) -> anyhow::Result<b
 }
 
 /// Creates the data directory of a new cluster with the operator's command.
-pub async fn bootstrap(context: &Context, method: &CustomMethod) -> anyhow::Result<JobEffect> {
+pub async fn bootstrap(context: &JobContext, method: &CustomMethod) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let given = [
         format!("--scope={}", settings.node.scope),
@@ -267,18 +276,22 @@ pub async fn bootstrap(context: &Context, method: &CustomMethod) -> anyhow::Resu
 /// # Errors
 /// Fails if the command fails or creates a replica of another cluster. Its files are then in the
 /// quarantine.
-pub async fn clone(context: &Context, method: &CustomMethod, from: Source<'_>) -> anyhow::Result<JobEffect> {
+pub async fn clone(
+    context: &JobContext,
+    method: &CustomMethod,
+    from: CloneSource<'_>,
+) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let system_id = match (from, context.view.initialize) {
         // The first copy of another cluster's data decides which cluster this is.
-        (Source::Remote(_), _) => None,
+        (CloneSource::Remote(_), _) => None,
         (_, Initialize::Done(system_id)) => Some(system_id),
         _ => anyhow::bail!("the store does not say which cluster this is (initialize)"),
     };
     let address = match from {
-        Source::Member(member) => Some(initdb_clone::address(context, member)?),
-        Source::Remote(remote) => remote.host.clone().map(|hosts| (hosts, remote.port)),
-        Source::Nothing => None,
+        CloneSource::Member(member) => Some(initdb_clone::address(context, member)?),
+        CloneSource::Remote(remote) => remote.host.clone().map(|hosts| (hosts, remote.port)),
+        CloneSource::Nothing => None,
     };
     let (info, passfile) = match address {
         Some((host, port)) => login(context, &host, port).await?,
@@ -308,7 +321,7 @@ pub async fn clone(context: &Context, method: &CustomMethod, from: Source<'_>) -
         off_loop(move || {
             // Make the copy a standby at once, even if its control file is that of a primary.
             files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir))?;
-            Work::Bootstrap.clear(&paths)
+            UnfinishedWork::Bootstrap.clear(&paths)
         })
         .await?;
         // A method that needs no leader restores a backup.
@@ -327,7 +340,7 @@ pub async fn clone(context: &Context, method: &CustomMethod, from: Source<'_>) -
 }
 
 /// Returns the connection string for the command, and the password file if it needs one.
-async fn login(context: &Context, host: &str, port: u16) -> anyhow::Result<(String, Option<PathBuf>)> {
+async fn login(context: &JobContext, host: &str, port: u16) -> anyhow::Result<(String, Option<PathBuf>)> {
     let settings = &context.settings;
     let source = settings.source(host, port);
     let pgpass = settings.paths.pgpass.clone();
@@ -338,14 +351,14 @@ async fn login(context: &Context, host: &str, port: u16) -> anyhow::Result<(Stri
 }
 
 /// Checks that the data directory is empty, and marks it as unfinished.
-async fn begin(context: &Context, what: String) -> anyhow::Result<()> {
+async fn begin(context: &JobContext, what: String) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
     off_loop(move || {
         if !data_dir::is_empty(&paths)? {
             return Err(std::io::Error::other("the data directory is not empty"));
         }
         data_dir::discard_leftovers(&paths).map_err(std::io::Error::other)?;
-        Work::Bootstrap.mark(&paths, &Mark { what, ..Mark::default() })
+        UnfinishedWork::Bootstrap.mark(&paths, &UnfinishedMark { what, ..UnfinishedMark::default() })
     })
     .await?;
     Ok(())
@@ -353,7 +366,7 @@ async fn begin(context: &Context, what: String) -> anyhow::Result<()> {
 
 /// Checks that the command created a data directory, adds the configuration files, and syncs it.
 /// Returns its system identifier.
-async fn settle(context: &Context) -> anyhow::Result<dcs::SystemId> {
+async fn settle(context: &JobContext) -> anyhow::Result<dcs::SystemId> {
     let paths = context.settings.paths.clone();
     let control = controldata::read(&paths).await.context("it left no data directory of this Postgres")?;
     off_loop(move || {
@@ -369,10 +382,10 @@ async fn settle(context: &Context) -> anyhow::Result<dcs::SystemId> {
 
 /// Moves what a failed command left to the quarantine, so that the next command finds an empty
 /// directory.
-async fn clear_away(context: &Context) -> anyhow::Result<()> {
+async fn clear_away(context: &JobContext) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
     let left = off_loop(move || match data_dir::is_empty(&paths)? {
-        true => Work::Bootstrap.clear(&paths).map(|_| None),
+        true => UnfinishedWork::Bootstrap.clear(&paths).map(|_| None),
         false => data_dir::identity(&paths.data_dir).map(Some),
     });
     if let left @ Some(_) = left.await? {
@@ -385,7 +398,7 @@ async fn clear_away(context: &Context) -> anyhow::Result<()> {
 
 /// Marks a restored backup as complete if it must still recover from an archive. After an
 /// interruption, recovery continues and the backup is not restored again.
-async fn note_recovery(context: &Context, method: &CustomMethod) -> anyhow::Result<()> {
+async fn note_recovery(context: &JobContext, method: &CustomMethod) -> anyhow::Result<()> {
     let (paths, wanted) = (context.settings.paths.clone(), method.recovery_conf.clone());
     let what = format!("bootstrap by {}", method.name);
     off_loop(move || {
@@ -394,7 +407,8 @@ async fn note_recovery(context: &Context, method: &CustomMethod) -> anyhow::Resu
             conf::ask_recovery(&paths, &lower).map_err(std::io::Error::other)?;
         }
         match paths.recovery_signal().exists() {
-            true => Work::Bootstrap.mark(&paths, &Mark { what, done: true, ..Mark::default() }),
+            true => UnfinishedWork::Bootstrap
+                .mark(&paths, &UnfinishedMark { what, done: true, ..UnfinishedMark::default() }),
             false => Ok(()),
         }
     })

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::audit;
-use api::audit::{Act, Head};
+use api::audit::{AuditEvent, AuditHead};
 use config::{NodeName, SynchronousMode};
 use coordinator::RemovalReason;
-use coordinator::data_dir::{Content, Leaders, Promise, Registered};
+use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster, WalEvidence};
 use dcs::{Dcs, Lsn, Moment, Timeline};
 
-use crate::data_dir::{Request, Space, audit as journal};
-use crate::jobs::Context;
+use crate::data_dir::{RemovalRequest, RequiredSpace, audit as journal};
+use crate::jobs::JobContext;
 use crate::jobs::initdb_clone::address;
-use crate::postgres::controldata::{ControlFile, State};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::unfinished::Work;
+use crate::postgres::controldata::{ControlFile, DbState};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, controldata, off_loop, replication, waldump};
 
 /// Extra space for a copy: the WAL that is written meanwhile, and temporary files.
@@ -28,9 +28,9 @@ const COUNTING: Duration = Duration::from_secs(60);
 
 /// Returns the disk space for a copy. Call this first: it can take long, and other evidence expires
 /// after seconds.
-pub async fn room(context: &Context, leader: &NodeName) -> Option<Space> {
+pub async fn room(context: &JobContext, leader: &NodeName) -> Option<RequiredSpace> {
     match size(context, leader).await {
-        Ok(size) => Some(Space { needed: size + BEYOND, ..no_copy(context) }),
+        Ok(size) => Some(RequiredSpace { needed: size + BEYOND, ..no_copy(context) }),
         Err(error) => {
             tracing::warn!("how much space a copy takes could not be found out: {error:#}");
             None
@@ -39,13 +39,18 @@ pub async fn room(context: &Context, leader: &NodeName) -> Option<Space> {
 }
 
 /// Returns the disk space if nothing is copied.
-pub fn no_copy(context: &Context) -> Space {
-    Space { needed: 0, reserve: context.settings.postgres.matriarch.min_free_space }
+pub fn no_copy(context: &JobContext) -> RequiredSpace {
+    RequiredSpace { needed: 0, reserve: context.settings.postgres.matriarch.min_free_space }
 }
 
 /// Adds the content of the directory and the disk space to a request, for the safety checks 5 and
 /// 6.
-pub async fn complete(context: &Context, request: &mut Request, leader: &NodeName, space: Option<Space>) {
+pub async fn complete(
+    context: &JobContext,
+    request: &mut RemovalRequest,
+    leader: &NodeName,
+    space: Option<RequiredSpace>,
+) {
     request.space = space;
     match content(context, leader, &context.settings.paths, context.session.as_deref()).await {
         Ok(content) => request.content = Some(content),
@@ -55,11 +60,11 @@ pub async fn complete(context: &Context, request: &mut Request, leader: &NodeNam
 
 /// Returns what a directory contains, and the timeline history of the leader.
 pub(super) async fn content(
-    context: &Context,
+    context: &JobContext,
     leader: &NodeName,
     paths: &Paths,
-    session: Option<&Session>,
-) -> anyhow::Result<Content> {
+    session: Option<&PostgresSession>,
+) -> anyhow::Result<WalEvidence> {
     let at = Moment::now();
     // The job may have stopped this server already.
     let told = match session {
@@ -73,11 +78,11 @@ pub(super) async fn content(
     let (of, timeline) = (paths.clone(), held.timeline);
     let (mark, switches) = off_loop(move || {
         let switches = replication::local_history(&of.wal(), timeline)?.unwrap_or_default();
-        Ok((Work::Rewind.read(&of)?, switches))
+        Ok((UnfinishedWork::Rewind.read(&of)?, switches))
     })
     .await?;
     let (leaders, promise) = (leaders(context, leader).await?, promise(context, leader).await?);
-    Ok(Content {
+    Ok(WalEvidence {
         at,
         is_being_rewound: mark.is_some_and(|mark| !mark.restored),
         timeline: held.timeline,
@@ -90,25 +95,25 @@ pub(super) async fn content(
 }
 
 /// The end of the WAL in a directory.
-struct Held {
+struct DirectoryWal {
     timeline: Timeline,
     end: Option<Lsn>,
     was_primary: bool,
 }
 
-async fn running(session: &Session) -> anyhow::Result<Held> {
+async fn running(session: &PostgresSession) -> anyhow::Result<DirectoryWal> {
     let look = session.look().await?;
-    Ok(Held { timeline: look.timeline, end: Some(look.position()), was_primary: !look.in_recovery })
+    Ok(DirectoryWal { timeline: look.timeline, end: Some(look.position()), was_primary: !look.in_recovery })
 }
 
-async fn stopped(paths: &Paths) -> anyhow::Result<Held> {
+async fn stopped(paths: &Paths) -> anyhow::Result<DirectoryWal> {
     let control = controldata::read(paths).await.context("reading the control file")?;
-    let standby = matches!(control.state, State::ShutDownInRecovery | State::InArchiveRecovery)
+    let standby = matches!(control.state, DbState::ShutDownInRecovery | DbState::InArchiveRecovery)
         || paths.standby_signal().exists();
     let timeline =
         if standby { control.timeline.max(control.min_recovery_timeline) } else { control.timeline };
     let end = match (standby, control.state) {
-        (false, State::ShutDown) => waldump::end_of_checkpoint(paths, &control).await.ok(),
+        (false, DbState::ShutDown) => waldump::end_of_checkpoint(paths, &control).await.ok(),
         _ => {
             let written = control.min_recovery.max(control.checkpoint);
             let last = ControlFile { timeline, ..control.clone() };
@@ -116,19 +121,20 @@ async fn stopped(paths: &Paths) -> anyhow::Result<Held> {
             waldump::end_of_wal(paths, &last, written).await.ok().flatten()
         }
     };
-    let was_primary = !standby && control.state == State::ShutDown;
-    Ok(Held { timeline, end, was_primary })
+    let was_primary = !standby && control.state == DbState::ShutDown;
+    Ok(DirectoryWal { timeline, end, was_primary })
 }
 
-async fn leaders(context: &Context, leader: &NodeName) -> anyhow::Result<Leaders> {
+async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderTimelines> {
     let (host, port) = address(context, leader)?;
-    let session = Session::open(&context.settings.remote(&host, port), Terms::default()).await?;
+    let session =
+        PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
     let at = Moment::now();
     let lineage = replication::lineage(&session).await.context("reading the leader's history")?;
     let position = "SELECT CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_lsn() END";
     let rows = session.simple(position).await?;
     let written = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
-    Ok(Leaders {
+    Ok(LeaderTimelines {
         member: leader.clone(),
         at,
         timeline: lineage.timeline,
@@ -139,38 +145,38 @@ async fn leaders(context: &Context, leader: &NodeName) -> anyhow::Result<Leaders
 
 /// Returns which standbys a commit waits for now, from the cluster's settings and the leader's sync
 /// record.
-async fn promise(context: &Context, leader: &NodeName) -> anyhow::Result<Promise> {
+async fn promise(context: &JobContext, leader: &NodeName) -> anyhow::Result<CommitGuarantee> {
     let cluster = &context.settings.cluster;
     if cluster.synchronous_mode == SynchronousMode::Off || cluster.standby_cluster.is_some() {
-        return Ok(Promise::Asynchronous);
+        return Ok(CommitGuarantee::Asynchronous);
     }
     let view = context.dcs.load().await.context("reading the record of synchronous standbys")?;
     let record = view.sync.map(|sync| sync.value);
     let its = |named: &str| named.eq_ignore_ascii_case(leader.as_str());
     let record = record.filter(|record| record.leader.as_deref().is_some_and(its));
-    Ok(Promise::Synchronous { whole: record.and_then(|record| record.whole) })
+    Ok(CommitGuarantee::Synchronous { whole: record.and_then(|record| record.whole) })
 }
 
 /// Returns the size of the leader's server, without other tablespaces.
-async fn size(context: &Context, leader: &NodeName) -> anyhow::Result<u64> {
+async fn size(context: &JobContext, leader: &NodeName) -> anyhow::Result<u64> {
     let (host, port) = address(context, leader)?;
     // The server reads the size of each file, and there can be a million.
-    let terms = Terms { deadline: COUNTING, statement_timeout: COUNTING };
-    let session = Session::open(&context.settings.remote(&host, port), terms).await?;
+    let terms = SessionTimeouts { deadline: COUNTING, statement_timeout: COUNTING };
+    let session = PostgresSession::open(&context.settings.remote(&host, port), terms).await?;
     let rows = session.simple("SELECT pg_tablespace_size('pg_default')").await?;
     let size = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
     size.context("the leader reported no size")
 }
 
 /// Returns what the store contains about the cluster.
-pub async fn registered(context: &Context) -> Option<Registered> {
+pub async fn registered(context: &JobContext) -> Option<RegisteredCluster> {
     let at = Moment::now();
     let view = context.dcs.load().await.ok()?;
-    Some(Registered { at, initialize: view.initialize })
+    Some(RegisteredCluster { at, initialize: view.initialize })
 }
 
 /// Creates the audit record of a planned action on the data directory.
-pub fn planned(context: &Context, what: &str, grounds: RemovalReason) -> Act {
+pub fn planned(context: &JobContext, what: &str, grounds: RemovalReason) -> AuditEvent {
     let act = journal::act(context.settings.node.name.as_str(), what, &context.settings.paths);
     let who = match grounds {
         RemovalReason::Reinitialize | RemovalReason::PointInTime => {
@@ -180,12 +186,12 @@ pub fn planned(context: &Context, what: &str, grounds: RemovalReason) -> Act {
             act.who.clone()
         }
     };
-    Act { who, why: format!("{grounds:?}"), evidence: "see the entry's ticket".to_owned(), ..act }
+    AuditEvent { who, why: format!("{grounds:?}"), evidence: "see the entry's ticket".to_owned(), ..act }
 }
 
 /// Writes to the audit log that an operator's request was refused.
-pub async fn refused(context: &Context, why: &anyhow::Error) {
-    let act = Act {
+pub async fn refused(context: &JobContext, why: &anyhow::Error) {
+    let act = AuditEvent {
         outcome: format!("refused: {why:#}"),
         evidence: String::new(),
         ..planned(context, journal::EXCHANGE, RemovalReason::Reinitialize)
@@ -199,20 +205,20 @@ pub async fn refused(context: &Context, why: &anyhow::Error) {
 }
 
 /// Saves the last line of the audit log in the store.
-pub async fn remember(context: &Context) {
+pub async fn remember(context: &JobContext) {
     let me = &context.settings.node.name;
     let known = context.view.audits.get(me).map(String::as_str);
-    tell_store(me, &context.settings.paths, &context.dcs, known).await;
+    record_in_store(me, &context.settings.paths, &context.dcs, known).await;
 }
 
 /// Like `remember`. `known` is the line that the store has now.
-pub async fn tell_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Option<&str>) {
+pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Option<&str>) {
     let of = paths.clone();
     let text = match off_loop(move || journal::read(&of).map_err(std::io::Error::other)).await {
         Ok(text) => text,
         Err(error) => return tracing::error!("the audit cannot be read: {error}"),
     };
-    let known = known.and_then(Head::read);
+    let known = known.and_then(AuditHead::read);
     let head = audit::verify(&text, None).head;
     if known.as_ref().is_some_and(|known| !audit::contains(&text, known)) {
         return tracing::error!(

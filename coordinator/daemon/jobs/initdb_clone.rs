@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use config::{NodeName, ReplicaMethod, StandbyCluster};
 use coordinator::RemovalReason;
-use coordinator::data_dir::{LeaderAnswer, Leadership, Permission};
+use coordinator::data_dir::{LeaderAnswer, LeaderEvidence, RemovalSettings};
 use dcs::{Initialize, Moment, SystemId};
 
-use crate::data_dir::{Request, Turn};
-use crate::jobs::{Context, JobEffect, archive, bootstrap, evidence};
-use crate::postgres::clone::Order;
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::unfinished::{Mark, Work};
-use crate::postgres::{Paths, Target, clone, conf, initdb as tool, off_loop, paths, process};
+use crate::data_dir::{LockAttempt, RemovalRequest};
+use crate::jobs::{JobContext, JobEffect, archive, bootstrap, evidence};
+use crate::postgres::clone::CloneOptions;
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
+use crate::postgres::{ConnectTarget, Paths, clone, conf, initdb as tool, off_loop, paths, process};
 use crate::settings::login;
 use crate::{data_dir, settings};
 
@@ -28,7 +28,7 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks before a bootstrap or clone that the server can use its directories and listen on its
 /// port. No server of this instance runs now.
-fn can_serve(context: &Context) -> anyhow::Result<()> {
+fn can_serve(context: &JobContext) -> anyhow::Result<()> {
     let settings = &context.settings;
     conf::free(&settings.paths)?;
     if let Some(obstacle) = paths::obstacles(&settings.paths, &settings.postgres.parameters).first() {
@@ -44,10 +44,10 @@ fn can_serve(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Creates a new database cluster. It is marked as unfinished until its first start succeeds.
-pub async fn initdb(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
     can_serve(context)?;
     let settings = &context.settings;
-    if let config::Method::Custom(method) = &settings.node.bootstrap.method {
+    if let config::BootstrapMethod::Custom(method) = &settings.node.bootstrap.method {
         return bootstrap::bootstrap(context, method).await;
     }
     let room = {
@@ -56,8 +56,9 @@ pub async fn initdb(context: &Context) -> anyhow::Result<JobEffect> {
             // Check first that the directory is empty: a volume may have been mounted there just now, and
             // marked data would be moved to the quarantine.
             let room = data_dir::make_room(&paths).map_err(std::io::Error::other)?;
-            let mark = Mark { what: "bootstrap of a new cluster".into(), ..Mark::default() };
-            Work::Bootstrap.mark(&paths, &mark)?;
+            let mark =
+                UnfinishedMark { what: "bootstrap of a new cluster".into(), ..UnfinishedMark::default() };
+            UnfinishedWork::Bootstrap.mark(&paths, &mark)?;
             Ok(room)
         })
         .await?
@@ -80,9 +81,9 @@ pub async fn initdb(context: &Context) -> anyhow::Result<JobEffect> {
 }
 
 async fn install(
-    context: &Context,
-    room: data_dir::Incoming,
-    complete: crate::postgres::Complete,
+    context: &JobContext,
+    room: data_dir::NewDataDir,
+    complete: crate::postgres::CompleteDataDir,
 ) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
     off_loop(move || {
@@ -96,42 +97,43 @@ async fn install(
 /// Removes the mark of an interrupted rewind after a new data directory was made. The marked one is
 /// gone, for example because the operator deleted it. The new one would be rewound, not started.
 pub(super) fn forget_rewind(paths: &Paths) -> std::io::Result<()> {
-    match Work::Rewind.read(paths)? {
-        Some(mark) if !mark.done => Work::Rewind.clear(paths).map(drop),
+    match UnfinishedWork::Rewind.read(paths)? {
+        Some(mark) if !mark.done => UnfinishedWork::Rewind.clear(paths).map(drop),
         _ => Ok(()),
     }
 }
 
 /// Clones another member into the empty data directory, with the first method that succeeds. If
 /// `plain`, only `pg_basebackup` is used.
-pub async fn clone(context: &Context, from: &NodeName, plain: bool) -> anyhow::Result<JobEffect> {
+pub async fn clone(context: &JobContext, from: &NodeName, plain: bool) -> anyhow::Result<JobEffect> {
     can_serve(context)?;
     // If the directory was deleted under a primary, the operator has asked for this copy.
     let paths = context.settings.paths.clone();
-    off_loop(move || Work::Vanished.clear(&paths)).await?;
+    off_loop(move || UnfinishedWork::Vanished.clear(&paths)).await?;
     let methods = match plain {
         true => &[ReplicaMethod::Basebackup][..],
         false => &context.settings.postgres.create_replica_methods,
     };
-    first_of(context, methods.iter(), Source::Member(from)).await
+    first_of(context, methods.iter(), CloneSource::Member(from)).await
 }
 
 /// Creates a replica without a leader, with the first method of the operator that supports that.
-pub async fn restore(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn restore(context: &JobContext) -> anyhow::Result<JobEffect> {
     let methods = context.settings.postgres.create_replica_methods.iter();
-    first_of(context, methods.filter(|method| method.needs_no_leader()), Source::Nothing).await
+    first_of(context, methods.filter(|method| method.needs_no_leader()), CloneSource::Nothing).await
 }
 
 /// Creates the first member of a standby cluster from the other cluster (P203).
-pub async fn clone_remote(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn clone_remote(context: &JobContext) -> anyhow::Result<JobEffect> {
     let remote =
         context.settings.cluster.standby_cluster.as_ref().context("standby_cluster is not set any more")?;
-    first_of(context, context.settings.postgres.first_standby_methods.iter(), Source::Remote(remote)).await
+    first_of(context, context.settings.postgres.first_standby_methods.iter(), CloneSource::Remote(remote))
+        .await
 }
 
 /// What a new data directory is copied from.
 #[derive(Debug, Clone, Copy)]
-pub enum Source<'a> {
+pub enum CloneSource<'a> {
     /// A member of this cluster.
     Member(&'a NodeName),
     /// The other cluster that this standby cluster follows.
@@ -141,17 +143,19 @@ pub enum Source<'a> {
 }
 
 async fn first_of(
-    context: &Context,
+    context: &JobContext,
     methods: impl Iterator<Item = &ReplicaMethod>,
-    from: Source<'_>,
+    from: CloneSource<'_>,
 ) -> anyhow::Result<JobEffect> {
     let mut failed = None;
     for method in methods {
         let made = match (method, from) {
             (ReplicaMethod::Custom(custom), _) => bootstrap::clone(context, custom, from).await,
-            (ReplicaMethod::Basebackup, Source::Member(from)) => basebackup(context, from).await,
-            (ReplicaMethod::Basebackup, Source::Remote(remote)) => basebackup_remote(context, remote).await,
-            (ReplicaMethod::Basebackup, Source::Nothing) => {
+            (ReplicaMethod::Basebackup, CloneSource::Member(from)) => basebackup(context, from).await,
+            (ReplicaMethod::Basebackup, CloneSource::Remote(remote)) => {
+                basebackup_remote(context, remote).await
+            }
+            (ReplicaMethod::Basebackup, CloneSource::Nothing) => {
                 Err(anyhow::anyhow!("there is no server to copy"))
             }
         };
@@ -171,7 +175,7 @@ async fn first_of(
     Err(failed.unwrap_or_else(|| anyhow::anyhow!("postgresql.create_replica_methods names none")))
 }
 
-async fn basebackup(context: &Context, from: &NodeName) -> anyhow::Result<JobEffect> {
+async fn basebackup(context: &JobContext, from: &NodeName) -> anyhow::Result<JobEffect> {
     let Initialize::Done(system_id) = context.view.initialize else {
         anyhow::bail!("the store does not say which cluster this is (initialize)");
     };
@@ -180,7 +184,7 @@ async fn basebackup(context: &Context, from: &NodeName) -> anyhow::Result<JobEff
 }
 
 /// Copies the first server of the other cluster that can be copied.
-async fn basebackup_remote(context: &Context, remote: &StandbyCluster) -> anyhow::Result<JobEffect> {
+async fn basebackup_remote(context: &JobContext, remote: &StandbyCluster) -> anyhow::Result<JobEffect> {
     let hosts = remote.host.as_deref().context("standby_cluster names no host to clone from")?;
     let mut last = None;
     for host in hosts.split(',').filter(|host| !host.is_empty()) {
@@ -194,7 +198,7 @@ async fn basebackup_remote(context: &Context, remote: &StandbyCluster) -> anyhow
 
 /// Copies a running server into the empty data directory with `pg_basebackup`.
 async fn copy(
-    context: &Context,
+    context: &JobContext,
     host: &str,
     port: u16,
     system_id: Option<SystemId>,
@@ -205,14 +209,14 @@ async fn copy(
         off_loop(move || {
             let room = data_dir::make_room(&paths).map_err(std::io::Error::other)?;
             // The mark of a bootstrap that left no files would send the new copy to the quarantine.
-            Work::Bootstrap.clear(&paths)?;
+            UnfinishedWork::Bootstrap.clear(&paths)?;
             Ok(room)
         })
         .await?
     };
     let places = places_outside(&settings.postgres.basebackup, tablespaces(context, host, port).await);
     let room = free_places(context, room, places).await?;
-    let order = Order {
+    let order = CloneOptions {
         source: settings.source(host, port),
         system_id,
         options: settings.postgres.basebackup.clone(),
@@ -227,10 +231,10 @@ async fn copy(
 
 /// Empties directories outside of a new data directory: what a lost one left there is moved aside.
 async fn free_places(
-    context: &Context,
-    room: data_dir::Incoming,
+    context: &JobContext,
+    room: data_dir::NewDataDir,
     places: Vec<PathBuf>,
-) -> anyhow::Result<data_dir::Incoming> {
+) -> anyhow::Result<data_dir::NewDataDir> {
     let (paths, quarantine) =
         (context.settings.paths.clone(), context.settings.node.matriarch.quarantine_dir.clone());
     let (room, moved) = off_loop(move || {
@@ -250,7 +254,7 @@ async fn free_places(
 
 /// Returns where `pg_basebackup` or `initdb` will put WAL and tablespaces outside of the data
 /// directory.
-fn places_outside(options: &config::Arguments, tablespaces: Vec<PathBuf>) -> Vec<PathBuf> {
+fn places_outside(options: &config::ToolArguments, tablespaces: Vec<PathBuf>) -> Vec<PathBuf> {
     let given = |name: &'static str| options.as_slice().iter().filter_map(move |one| one.strip_prefix(name));
     let mapped: BTreeMap<PathBuf, PathBuf> = given("--tablespace-mapping=")
         .filter_map(|mapping| mapping.split_once('='))
@@ -262,9 +266,10 @@ fn places_outside(options: &config::Arguments, tablespaces: Vec<PathBuf>) -> Vec
 
 /// Returns the tablespaces of a server. If it does not answer, returns none, because the clone then
 /// fails too.
-async fn tablespaces(context: &Context, host: &str, port: u16) -> Vec<PathBuf> {
+async fn tablespaces(context: &JobContext, host: &str, port: u16) -> Vec<PathBuf> {
     let told = async {
-        let session = Session::open(&context.settings.remote(host, port), Terms::default()).await?;
+        let session =
+            PostgresSession::open(&context.settings.remote(host, port), SessionTimeouts::default()).await?;
         session.simple("SELECT pg_tablespace_location(oid) FROM pg_tablespace").await
     };
     let rows = told.await.unwrap_or_else(|error| {
@@ -276,7 +281,7 @@ async fn tablespaces(context: &Context, host: &str, port: u16) -> Vec<PathBuf> {
 }
 
 /// Returns the host and port that a member published for its server.
-pub fn address(context: &Context, member: &NodeName) -> anyhow::Result<(String, u16)> {
+pub fn address(context: &JobContext, member: &NodeName) -> anyhow::Result<(String, u16)> {
     let record = context.view.members.get(member);
     record
         .and_then(|record| record.conn_url.as_deref())
@@ -286,7 +291,7 @@ pub fn address(context: &Context, member: &NodeName) -> anyhow::Result<(String, 
 
 /// Moves the data directory to the quarantine, if the safety checks pass.
 pub async fn retire(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
     leader: Option<&NodeName>,
 ) -> anyhow::Result<JobEffect> {
@@ -295,7 +300,7 @@ pub async fn retire(
 
 /// Like `retire`, for the directory with this device and inode.
 pub(super) async fn retire_of(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
     leader: Option<&NodeName>,
     directory: Option<(u64, u64)>,
@@ -322,7 +327,7 @@ pub(super) async fn retire_of(
         }
         let paths = settings.paths.clone();
         let mut request =
-            Request { identity_when_decided: directory, ..request(context, grounds, leadership)? };
+            RemovalRequest { identity_when_decided: directory, ..request(context, grounds, leadership)? };
         request.turn.clone_from(&turn);
         match copied {
             Some(leader) => evidence::complete(context, &mut request, leader, room).await,
@@ -332,41 +337,46 @@ pub(super) async fn retire_of(
         let retired = off_loop(move || {
             let entry =
                 data_dir::audit::retire(&paths, stopped, request, &act).map_err(std::io::Error::other)?;
-            Work::Bootstrap.clear(&paths)?;
-            Work::Rewind.clear(&paths)?;
+            UnfinishedWork::Bootstrap.clear(&paths)?;
+            UnfinishedWork::Rewind.clear(&paths)?;
             Ok(entry)
         });
         let entry = retired.await;
         evidence::remember(context).await;
         Ok(entry?)
     };
-    let entry = in_turn(context, turn.as_ref(), work).await?;
+    let entry = with_cluster_lock(context, turn.as_ref(), work).await?;
     tracing::warn!("the data directory was moved aside, whole, to {}", entry.display());
     Ok(JobEffect::OtherData)
 }
 
 /// Checks whether a new copy that the operator asked for would be allowed, if Postgres were
 /// stopped.
-pub async fn consent(context: &Context, leader: &NodeName) -> anyhow::Result<()> {
+pub async fn consent(context: &JobContext, leader: &NodeName) -> anyhow::Result<()> {
     let room = evidence::room(context, leader).await;
     let leadership = leadership(context, leader).await?;
     let mut request = request(context, RemovalReason::Reinitialize, Some(leadership))?;
     evidence::complete(context, &mut request, leader, room).await;
     let paths = context.settings.paths.clone();
-    off_loop(move || data_dir::would_agree(&paths, &request).map_err(std::io::Error::other)).await?;
+    off_loop(move || data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other))
+        .await?;
     Ok(())
 }
 
 /// Waits for the cluster-wide lock for moving or deleting a data directory.
-pub(super) async fn turn(context: &Context, what: &str, patience: Duration) -> anyhow::Result<Turn> {
+pub(super) async fn turn(
+    context: &JobContext,
+    what: &str,
+    patience: Duration,
+) -> anyhow::Result<LockAttempt> {
     let settings = &context.settings;
-    Turn::wait(&context.dcs, settings.cluster.ttl, &settings.node.name, what, patience).await
+    LockAttempt::wait(&context.dcs, settings.cluster.ttl, &settings.node.name, what, patience).await
 }
 
 /// Does `work` while the lock is held, then releases it.
-pub(super) async fn in_turn<T>(
-    context: &Context,
-    turn: Option<&Turn>,
+pub(super) async fn with_cluster_lock<T>(
+    context: &JobContext,
+    turn: Option<&LockAttempt>,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let Some(turn) = turn else { return work.await };
@@ -377,12 +387,12 @@ pub(super) async fn in_turn<T>(
 
 /// Creates a request for a removal permit, with all evidence that only this job has.
 pub(super) fn request(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
-    leadership: Option<Leadership>,
-) -> anyhow::Result<Request> {
+    leadership: Option<LeaderEvidence>,
+) -> anyhow::Result<RemovalRequest> {
     let settings = &context.settings;
-    Ok(Request {
+    Ok(RemovalRequest {
         quarantine: settings.node.matriarch.quarantine_dir.clone(),
         identity_when_decided: context.directory,
         leadership,
@@ -392,12 +402,12 @@ pub(super) fn request(
         space: None,
         registered: None,
         known_names: paths::named(&settings.paths.data_dir, &settings.postgres.parameters),
-        permission: Permission {
+        permission: RemovalSettings {
             grounds,
             after_failed_rewind: settings.postgres.remove_data_directory_on_rewind_failure,
             when_diverged: settings.postgres.remove_data_directory_on_diverged_timelines,
             named: (grounds == RemovalReason::Reinitialize).then(|| settings.node.name.clone()),
-            our_marker: Work::Bootstrap.read(&settings.paths)?.is_some(),
+            our_marker: UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some(),
             paused: settings.cluster.pause && grounds != RemovalReason::Reinitialize,
             protected: data_dir::approvals::protects(
                 &settings.paths,
@@ -411,7 +421,7 @@ pub(super) fn request(
 }
 
 /// Reads the leader key twice, and asks the leader's server between the two reads.
-pub(super) async fn leadership(context: &Context, leader: &NodeName) -> anyhow::Result<Leadership> {
+pub(super) async fn leadership(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderEvidence> {
     let at = Moment::now();
     let first = context.dcs.load().await?;
     let holder = first.leader.as_ref().context("there is no leader")?;
@@ -425,7 +435,7 @@ pub(super) async fn leadership(context: &Context, leader: &NodeName) -> anyhow::
         Initialize::Done(id) => Some(id),
         _ => None,
     };
-    Ok(Leadership {
+    Ok(LeaderEvidence {
         me: context.settings.node.name.clone(),
         leader: holder.name.clone(),
         at,
@@ -436,9 +446,9 @@ pub(super) async fn leadership(context: &Context, leader: &NodeName) -> anyhow::
     })
 }
 
-async fn ask(target: &Target) -> Option<LeaderAnswer> {
+async fn ask(target: &ConnectTarget) -> Option<LeaderAnswer> {
     let at = Moment::now();
-    let session = Session::open(target, Terms::default()).await.ok()?;
+    let session = PostgresSession::open(target, SessionTimeouts::default()).await.ok()?;
     let in_recovery = session.is_in_recovery().await.ok()?;
     Some(LeaderAnswer { at, system_id: session.system_id(), leads: !in_recovery })
 }
@@ -453,9 +463,11 @@ mod tests {
         let paths = Paths::new(dir.path().join("pg"));
         forget_rewind(&paths).unwrap();
         for done in [false, true] {
-            Work::Rewind.mark(&paths, &Mark { done, floor: Some(7), ..Mark::default() }).unwrap();
+            UnfinishedWork::Rewind
+                .mark(&paths, &UnfinishedMark { done, floor: Some(7), ..UnfinishedMark::default() })
+                .unwrap();
             forget_rewind(&paths).unwrap();
-            assert_eq!(Work::Rewind.read(&paths).unwrap().is_some(), done);
+            assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap().is_some(), done);
         }
     }
 }

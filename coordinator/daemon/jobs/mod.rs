@@ -1,5 +1,5 @@
 //! Runs jobs: work that takes longer than one cycle of the main loop. Only one job runs at a
-//! time. Each [`Task`] has its own function, which gets its input in a [`Context`].
+//! time. Each [`Task`] has its own function, which gets its input in a [`JobContext`].
 
 pub mod archive;
 mod bootstrap;
@@ -13,11 +13,11 @@ pub(crate) mod repair;
 mod slots;
 mod start_stop;
 
-pub use evidence::tell_store;
+pub use evidence::record_in_store;
 
 use std::sync::Arc;
 
-use coordinator::{Job, Outcome, Task, Upstream};
+use coordinator::{Job, JobOutcome, Task, Upstream};
 use dcs::{ClusterView, Dcs, Moment};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,12 +25,12 @@ use tokio::task::JoinSet;
 use crate::jobs::point_in_time::Replacement;
 use crate::lease::LeaseHandle;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
-use crate::postgres::progress::Progress;
-use crate::postgres::{Postmaster, Session};
+use crate::postgres::progress::CloneProgress;
+use crate::postgres::{PostgresSession, Postmaster};
 use crate::settings::Settings;
 
 /// The input of a job.
-pub struct Context {
+pub struct JobContext {
     /// The configuration at the start of the job.
     pub settings: Arc<Settings>,
     /// The thread that holds the leader lease.
@@ -42,11 +42,11 @@ pub struct Context {
     /// The running postmaster.
     pub postmaster: Option<Arc<Postmaster>>,
     /// The monitoring session.
-    pub session: Option<Arc<Session>>,
+    pub session: Option<Arc<PostgresSession>>,
     /// Device and inode of the data directory at the time of the decision.
     pub directory: Option<(u64, u64)>,
     /// Channel for the progress of a clone.
-    pub progress: watch::Sender<Progress>,
+    pub progress: watch::Sender<CloneProgress>,
     /// True if the last promotion of this server failed.
     pub unpromoted: bool,
     /// The PgBouncers in front of the cluster.
@@ -83,7 +83,7 @@ pub enum JobEffect {
 /// # Errors
 /// Fails with the reason if the request is refused.
 pub async fn consent(
-    context: &Context,
+    context: &JobContext,
     leader: &config::NodeName,
     entry: Option<&str>,
 ) -> anyhow::Result<()> {
@@ -101,14 +101,14 @@ pub async fn consent(
 ///
 /// # Errors
 /// Fails with the cause. The next cycle can see and continue what was begun.
-pub async fn run(task: &Task, context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn run(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
     match perform(task, context).await {
         Err(error) if error.is::<OpenTransactions>() => Ok(JobEffect::Kept(error.to_string())),
         done => done,
     }
 }
 
-async fn perform(task: &Task, context: &Context) -> anyhow::Result<JobEffect> {
+async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
     match task {
         Task::Initdb => initdb_clone::initdb(context).await,
         Task::FirstStart { epoch } => bootstrap::first_start(context, *epoch).await,
@@ -148,50 +148,50 @@ async fn perform(task: &Task, context: &Context) -> anyhow::Result<JobEffect> {
 
 /// The running job, if any.
 #[derive(Debug)]
-pub struct Jobs {
-    set: JoinSet<Done>,
+pub struct JobRunner {
+    set: JoinSet<FinishedJob>,
     running: Option<Job>,
     /// The result of the last job, until a decision has seen it.
-    pub outcome: Option<Outcome>,
-    progress: watch::Receiver<Progress>,
-    tell: watch::Sender<Progress>,
+    pub outcome: Option<JobOutcome>,
+    progress: watch::Receiver<CloneProgress>,
+    tell: watch::Sender<CloneProgress>,
     /// The error of the last new copy. It is cleared when the next copy starts.
     pub copy_failed: Option<String>,
 }
 
 /// A finished job.
 #[derive(Debug)]
-pub struct Done {
+pub struct FinishedJob {
     /// The task.
     pub task: Task,
     /// Its result.
     pub result: anyhow::Result<JobEffect>,
 }
 
-impl Default for Jobs {
+impl Default for JobRunner {
     fn default() -> Self {
-        let (tell, progress) = watch::channel(Progress::default());
+        let (tell, progress) = watch::channel(CloneProgress::default());
         Self { set: JoinSet::new(), running: None, outcome: None, progress, tell, copy_failed: None }
     }
 }
 
-impl Jobs {
+impl JobRunner {
     /// Cancels the running job and starts this one.
-    pub fn begin(&mut self, task: Task, context: Context) {
+    pub fn begin(&mut self, task: Task, context: JobContext) {
         self.cancel();
         self.running = Some(Job { task: task.clone(), since: Moment::now() });
-        self.tell.send_replace(Progress::default());
+        self.tell.send_replace(CloneProgress::default());
         if matches!(task, Task::Reclone { .. }) {
             self.copy_failed = None;
         }
         self.set.spawn(async move {
             let result = run(&task, &context).await;
-            Done { task, result }
+            FinishedJob { task, result }
         });
     }
 
     /// Returns the channel on which a job reports its progress.
-    pub fn telling(&self) -> watch::Sender<Progress> {
+    pub fn progress_sender(&self) -> watch::Sender<CloneProgress> {
         self.tell.clone()
     }
 
@@ -208,8 +208,8 @@ impl Jobs {
     }
 
     /// Returns the progress of the running job, or an empty progress.
-    pub fn progress(&self) -> Progress {
-        if self.running.is_some() { *self.progress.borrow() } else { Progress::default() }
+    pub fn progress(&self) -> CloneProgress {
+        if self.running.is_some() { *self.progress.borrow() } else { CloneProgress::default() }
     }
 
     /// Returns true if the running job is expected to stop the postmaster.
@@ -227,7 +227,7 @@ impl Jobs {
     }
 
     /// Waits for the next job to end.
-    pub async fn next(&mut self) -> Done {
+    pub async fn next(&mut self) -> FinishedJob {
         loop {
             match self.set.join_next().await {
                 Some(Ok(done)) => {
@@ -240,7 +240,7 @@ impl Jobs {
                 Some(Err(error)) if error.is_panic() => {
                     let Some(job) = self.running.take() else { continue };
                     let result = Err(anyhow::anyhow!("it panicked; this is a bug of matriarch"));
-                    return Done { task: job.task, result };
+                    return FinishedJob { task: job.task, result };
                 }
                 // The job was cancelled.
                 Some(Err(_)) => {}

@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::audit::Act;
+use api::audit::AuditEvent;
 use coordinator::{RemovalReason, StopMode};
 use dcs::Lsn;
 use tokio::sync::watch;
 
 use crate::data_dir;
-use crate::data_dir::{Turn, restore};
-use crate::jobs::initdb_clone::{KILL, PATIENCE, in_turn, leadership, request, turn};
+use crate::data_dir::{LockAttempt, restore};
+use crate::jobs::initdb_clone::{KILL, PATIENCE, leadership, request, turn, with_cluster_lock};
 use crate::jobs::purge::folder;
-use crate::jobs::{Context, JobEffect, evidence, start_stop};
+use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
 use crate::postgres::{Paths, controldata, files, off_loop, paths, process};
 use crate::settings::Settings;
 
@@ -54,12 +54,12 @@ fn former(settings: &Settings) -> PathBuf {
 /// Fails if a check refuses. If Postgres was stopped for that, the main loop starts it again with the
 /// old data.
 pub async fn replace(
-    context: &Context,
+    context: &JobContext,
     with: &Replacement,
     timeout: Option<Duration>,
 ) -> anyhow::Result<JobEffect> {
     let turn = turn(context, "restoring the cluster to another time", PATIENCE).await?;
-    let aside = in_turn(context, Some(&turn), exchange(context, with, &turn)).await?;
+    let aside = with_cluster_lock(context, Some(&turn), exchange(context, with, &turn)).await?;
     tracing::warn!(
         "the cluster goes on from other data; what was in use until now is whole in {}",
         aside.display()
@@ -68,7 +68,7 @@ pub async fn replace(
     start_stop::start_standby_from(context, stopped, None, timeout, false).await
 }
 
-async fn exchange(context: &Context, with: &Replacement, turn: &Turn) -> anyhow::Result<PathBuf> {
+async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
     let me = &settings.node.name;
     let asked = async || {
@@ -78,7 +78,7 @@ async fn exchange(context: &Context, with: &Replacement, turn: &Turn) -> anyhow:
     };
     let (paths, first) = (settings.paths.clone(), asked().await?);
     let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
-    off_loop(move || data_dir::would_agree(&paths, &first).map_err(std::io::Error::other)).await?;
+    off_loop(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other)).await?;
     let entry = match with {
         Replacement::Copy(stopped) => admit(context, stopped.clone()).await?,
         Replacement::Former => {
@@ -104,7 +104,7 @@ async fn exchange(context: &Context, with: &Replacement, turn: &Turn) -> anyhow:
     let stopped = start_stop::halt(context, StopMode::Handover).await?;
     data_dir::reached("restore-stopped");
     let act = evidence::planned(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
-    let act = Act { why: format!("{} takes its place", entry.display()), ..act };
+    let act = AuditEvent { why: format!("{} takes its place", entry.display()), ..act };
     let paths = settings.paths.clone();
     let restored = off_loop(move || {
         data_dir::audit::restore(&paths, stopped, asked, (&entry, Lsn(0)), &act)
@@ -119,7 +119,7 @@ async fn exchange(context: &Context, with: &Replacement, turn: &Turn) -> anyhow:
 }
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
-async fn archive_last(context: &Context) {
+async fn archive_last(context: &JobContext) {
     let Some(session) = &context.session else { return };
     if let Err(error) = session.simple("SELECT pg_catalog.pg_switch_wal()").await {
         tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
@@ -127,7 +127,7 @@ async fn archive_last(context: &Context) {
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
-async fn admit(context: &Context, mut stopped: watch::Receiver<bool>) -> anyhow::Result<PathBuf> {
+async fn admit(context: &JobContext, mut stopped: watch::Receiver<bool>) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
     let there = copy(settings);
     let waited = tokio::time::timeout(STOP, stopped.wait_for(|stopped| *stopped)).await;

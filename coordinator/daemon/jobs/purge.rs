@@ -5,32 +5,32 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use api::audit::Act;
+use api::audit::AuditEvent;
 use config::NodeName;
-use coordinator::data_dir::approval::Level;
-use coordinator::data_dir::{Leave, Member};
+use coordinator::data_dir::approval::ApprovalLevel;
+use coordinator::data_dir::{MemberCopy, PurgeAuthorization};
 use dcs::Moment;
 use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::data_dir::{approvals, purge};
-use crate::jobs::initdb_clone::{address, in_turn, leadership, turn};
-use crate::jobs::{Context, evidence};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::{Paths, Target, off_loop, replication};
+use crate::jobs::initdb_clone::{address, leadership, turn, with_cluster_lock};
+use crate::jobs::{JobContext, evidence};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Paths, off_loop, replication};
 
 /// Time to wait for the lock.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A request to delete an entry.
 #[derive(Debug, Clone)]
-pub struct Order {
+pub struct PurgeOrder {
     /// Name of the entry's folder.
     pub entry: String,
     /// Device and inode of its data at the time of the decision.
     pub identity: Option<(u64, u64)>,
     /// The person or the rule that allows the deletion.
-    pub leave: Leave,
+    pub leave: PurgeAuthorization,
     /// Who asked for it, for the audit log.
     pub who: String,
     /// The reason.
@@ -41,10 +41,10 @@ pub struct Order {
 ///
 /// # Errors
 /// Fails if the entry cannot be deleted, with the reason.
-pub async fn weigh(context: &Context, entry: &str) -> anyhow::Result<Level> {
+pub async fn weigh(context: &JobContext, entry: &str) -> anyhow::Result<ApprovalLevel> {
     let folder = folder(context, entry)?;
     let identity = data_dir::identity(&purge::held(&folder)).ok();
-    let request = request(context, folder, identity, Leave::OnePerson).await?;
+    let request = request(context, folder, identity, PurgeAuthorization::OnePerson).await?;
     let paths = context.settings.paths.clone();
     Ok(off_loop(move || purge::weigh(&paths, &request).map_err(std::io::Error::other)).await?)
 }
@@ -53,7 +53,7 @@ pub async fn weigh(context: &Context, entry: &str) -> anyhow::Result<Level> {
 ///
 /// # Errors
 /// Fails if a safety check refuses or the deletion fails.
-pub async fn purge(context: &Context, order: Order) -> anyhow::Result<u64> {
+pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u64> {
     let turn = turn(context, "freeing an entry of the quarantine", PATIENCE).await?;
     let work = async {
         let folder = folder(context, &order.entry)?;
@@ -61,18 +61,18 @@ pub async fn purge(context: &Context, order: Order) -> anyhow::Result<u64> {
         let mut request = request(context, folder, order.identity, order.leave).await?;
         request.turn = Some(turn.clone());
         let paths = context.settings.paths.clone();
-        let act = Act { evidence: format!("{request:?}"), ..act };
+        let act = AuditEvent { evidence: format!("{request:?}"), ..act };
         let freed =
             off_loop(move || data_dir::audit::purge(&paths, request, &act).map_err(std::io::Error::other))
                 .await;
         evidence::remember(context).await;
         Ok(freed?)
     };
-    in_turn(context, Some(&turn), work).await
+    with_cluster_lock(context, Some(&turn), work).await
 }
 
 /// Writes to the audit log that an interrupted deletion was completed.
-pub async fn resumed(context: &Context, entry: &Path) {
+pub async fn resumed(context: &JobContext, entry: &Path) {
     let why = "an interruption had left it half done".to_owned();
     let act = act(context, entry, "matriarch".to_owned(), why);
     tracing::warn!("an interrupted purge was finished: {} is gone", entry.display());
@@ -85,14 +85,14 @@ pub async fn resumed(context: &Context, entry: &Path) {
     evidence::remember(context).await;
 }
 
-fn act(context: &Context, entry: &Path, who: String, why: String) -> Act {
+fn act(context: &JobContext, entry: &Path, who: String, why: String) -> AuditEvent {
     let settings = &context.settings;
     let act = data_dir::audit::act(settings.node.name.as_str(), data_dir::audit::PURGE, &settings.paths);
-    Act { who, what: entry.display().to_string(), why, ..act }
+    AuditEvent { who, what: entry.display().to_string(), why, ..act }
 }
 
 /// Returns the folder of an entry. Fails if the quarantine has no entry with this name.
-pub(super) fn folder(context: &Context, entry: &str) -> anyhow::Result<PathBuf> {
+pub(super) fn folder(context: &JobContext, entry: &str) -> anyhow::Result<PathBuf> {
     let quarantine = &context.settings.node.matriarch.quarantine_dir;
     let is_there = data_dir::list::list(quarantine)?.iter().any(|found| found.name == entry);
     anyhow::ensure!(is_there, "the quarantine has no entry {entry:?}: see matriarchctl quarantine list");
@@ -101,11 +101,11 @@ pub(super) fn folder(context: &Context, entry: &str) -> anyhow::Result<PathBuf> 
 
 /// Creates a request for a removal permit, with all evidence that only this job has.
 async fn request(
-    context: &Context,
+    context: &JobContext,
     entry: PathBuf,
     identity_when_decided: Option<(u64, u64)>,
-    leave: Leave,
-) -> anyhow::Result<purge::Request> {
+    leave: PurgeAuthorization,
+) -> anyhow::Result<purge::PurgeRequest> {
     let settings = &context.settings;
     let leader = context.view.leader.as_ref().context("there is no leader: ask again when there is one")?;
     let log = purge::log(&entry);
@@ -124,7 +124,7 @@ async fn request(
         }
     };
     let own = &settings.postgres.matriarch;
-    Ok(purge::Request {
+    Ok(purge::PurgeRequest {
         entry,
         identity_when_decided,
         leadership: Some(leadership(context, &leader.name).await?),
@@ -141,7 +141,7 @@ async fn request(
 
 /// Returns all running servers that answer, including the local one: its data is separate from the
 /// quarantine.
-async fn members(context: &Context) -> Vec<Member> {
+async fn members(context: &JobContext) -> Vec<MemberCopy> {
     let mut asked = JoinSet::new();
     for name in context.view.members.keys() {
         if let Ok((host, port)) = address(context, name) {
@@ -159,11 +159,12 @@ async fn members(context: &Context) -> Vec<Member> {
     members
 }
 
-async fn member(name: NodeName, target: Target) -> anyhow::Result<Member> {
+async fn member(name: NodeName, target: ConnectTarget) -> anyhow::Result<MemberCopy> {
     let at = Moment::now();
-    let session = Session::open(&target, Terms::default()).await.with_context(|| name.to_string())?;
+    let session =
+        PostgresSession::open(&target, SessionTimeouts::default()).await.with_context(|| name.to_string())?;
     let reach = replication::reach(&session).await.with_context(|| name.to_string())?;
-    Ok(Member {
+    Ok(MemberCopy {
         name,
         at,
         system_id: session.system_id(),

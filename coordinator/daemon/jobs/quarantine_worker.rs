@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordinator::data_dir::Leave;
-use coordinator::data_dir::approval::Level;
+use coordinator::data_dir::PurgeAuthorization;
+use coordinator::data_dir::approval::ApprovalLevel;
 use dcs::Moment;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::data_dir::purge;
-use crate::jobs::archive::Backlog;
-use crate::jobs::purge::Order;
-use crate::jobs::{Context, archive, purge as work};
+use crate::jobs::archive::ArchiveBacklog;
+use crate::jobs::purge::PurgeOrder;
+use crate::jobs::{JobContext, archive, purge as work};
 use crate::log::retries::Retries;
-use crate::postgres::query::{Session, Terms};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{controldata, files, off_loop, replication};
 
 /// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
@@ -33,18 +33,18 @@ const AGAIN: Duration = Duration::from_secs(30 * 60);
 
 /// A task for the worker.
 #[derive(Debug)]
-pub enum Errand {
+pub enum QuarantineTask {
     /// Return which approval the deletion of an entry needs, or why it cannot be deleted.
     Weigh {
         /// The entry.
         entry: String,
         /// Channel for the answer.
-        answer: oneshot::Sender<Result<Level, String>>,
+        answer: oneshot::Sender<Result<ApprovalLevel, String>>,
     },
     /// Delete an entry.
     Purge {
         /// The entry, and who allows the deletion.
-        order: Order,
+        order: PurgeOrder,
         /// Channel for the freed bytes or the error.
         answer: oneshot::Sender<Result<u64, String>>,
     },
@@ -68,13 +68,13 @@ struct WorkerMemory {
 /// The worker: receives tasks and runs them in the background.
 #[derive(Debug)]
 pub struct QuarantineWorker {
-    inbox: mpsc::Receiver<Errand>,
+    inbox: mpsc::Receiver<QuarantineTask>,
     open: JoinSet<()>,
     /// The running round of maintenance, if any.
     round: JoinSet<WorkerMemory>,
     memory: WorkerMemory,
-    archiving: JoinSet<(Backlog, bool)>,
-    backlog: Backlog,
+    archiving: JoinSet<(ArchiveBacklog, bool)>,
+    backlog: ArchiveBacklog,
     /// The archive has taken the last WAL that it lacked.
     caught_up: bool,
     archive_due: Moment,
@@ -83,14 +83,14 @@ pub struct QuarantineWorker {
 
 impl QuarantineWorker {
     /// Creates the worker. It receives tasks from `inbox`.
-    pub fn new(inbox: mpsc::Receiver<Errand>) -> Self {
+    pub fn new(inbox: mpsc::Receiver<QuarantineTask>) -> Self {
         Self {
             inbox,
             open: JoinSet::new(),
             round: JoinSet::new(),
             memory: WorkerMemory::default(),
             archiving: JoinSet::new(),
-            backlog: Backlog::default(),
+            backlog: ArchiveBacklog::default(),
             caught_up: false,
             archive_due: Moment::now(),
             due: Moment::now(),
@@ -109,22 +109,22 @@ impl QuarantineWorker {
     }
 
     /// Starts the next round at once, because there may be a new entry.
-    pub fn look_soon(&mut self) {
+    pub fn start_round_now(&mut self) {
         self.due = Moment::now();
     }
 
     /// Waits for the next task.
-    pub async fn next(&mut self) -> Errand {
+    pub async fn next(&mut self) -> QuarantineTask {
         loop {
             let ended = tokio::select! {
-                Some(errand) = self.inbox.recv() => return errand,
+                Some(quarantine_task) = self.inbox.recv() => return quarantine_task,
                 () = tokio::time::sleep(Moment::now().until(self.due)) => {
                     self.due = Moment::now() + ROUND;
-                    return Errand::Round;
+                    return QuarantineTask::Round;
                 }
                 () = tokio::time::sleep(Moment::now().until(self.archive_due)) => {
                     self.archive_due = Moment::now() + ARCHIVE;
-                    return Errand::Archive;
+                    return QuarantineTask::Archive;
                 }
                 Some(ended) = self.archiving.join_next() => ended.map(|(backlog, caught_up)| {
                     self.caught_up |= caught_up;
@@ -140,31 +140,31 @@ impl QuarantineWorker {
     }
 
     /// Starts a task.
-    pub fn begin(&mut self, errand: Errand, context: Context, retries: &Retries) {
-        match errand {
-            Errand::Weigh { entry, answer } => {
+    pub fn begin(&mut self, quarantine_task: QuarantineTask, context: JobContext, retries: &Retries) {
+        match quarantine_task {
+            QuarantineTask::Weigh { entry, answer } => {
                 self.open.spawn(async move {
                     let said = work::weigh(&context, &entry).await.map_err(|error| format!("{error:#}"));
                     // The client may have disconnected.
                     let _ = answer.send(said);
                 });
             }
-            Errand::Purge { order, answer } => {
+            QuarantineTask::Purge { order, answer } => {
                 self.open.spawn(async move {
                     let done = work::purge(&context, order).await.map_err(|error| format!("{error:#}"));
                     // The client may have disconnected. The audit log contains the result.
                     let _ = answer.send(done);
                 });
             }
-            Errand::Round if self.round.is_empty() => {
+            QuarantineTask::Round if self.round.is_empty() => {
                 let (memory, retries) = (self.memory.clone(), retries.clone());
                 self.round.spawn(async move { look_after(&context, memory, &retries).await });
             }
-            Errand::Archive if self.archiving.is_empty() => {
+            QuarantineTask::Archive if self.archiving.is_empty() => {
                 let (before, retries) = (self.backlog.clone(), retries.clone());
                 self.archiving.spawn(async move { archive::catch_up(&context, before, &retries).await });
             }
-            Errand::Round | Errand::Archive => {}
+            QuarantineTask::Round | QuarantineTask::Archive => {}
         }
     }
 }
@@ -188,14 +188,14 @@ fn note(retries: &Retries, (what, way_out): (&str, &str), failure: Option<String
     match failure {
         None => retries.succeeded(what),
         Some(why) => {
-            if retries.fails_anew(what, &why, way_out) {
+            if retries.failed_with_new_cause(what, &why, way_out) {
                 tracing::warn!("could not {what}: {why}; {way_out}");
             }
         }
     }
 }
 
-async fn look_after(context: &Context, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
+async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
     go_on(context, retries).await;
     if test_backup(context).await {
         // With one more copy, entries that had to stay may go now.
@@ -269,8 +269,8 @@ fn free(entry: &str) -> String {
 
 /// Deletes an entry that is old enough or was replaced by a newer one, if other members have all
 /// its data. A refusal is not written to the audit log, because no operator asked for the deletion.
-async fn outlived(context: &Context, entry: &str, retention: Duration) -> anyhow::Result<()> {
-    if work::weigh(context, entry).await? != Level::Confirm {
+async fn outlived(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
+    if work::weigh(context, entry).await? != ApprovalLevel::Confirm {
         anyhow::bail!("only it has some of its data, so two people must agree to lose that");
     }
     let data = purge::held(&context.settings.node.matriarch.quarantine_dir.join(entry));
@@ -278,10 +278,10 @@ async fn outlived(context: &Context, entry: &str, retention: Duration) -> anyhow
         Duration::ZERO => "a newer old data directory is kept, and other members have all of this one",
         _ => "it was kept for matriarch.quarantine_retention, and other members have all of it",
     };
-    let order = Order {
+    let order = PurgeOrder {
         entry: entry.to_owned(),
         identity: data_dir::identity(&data).ok(),
-        leave: Leave::Age { kept: None, retention },
+        leave: PurgeAuthorization::Age { kept: None, retention },
         who: "matriarch".to_owned(),
         why: why.to_owned(),
     };
@@ -292,7 +292,7 @@ async fn outlived(context: &Context, entry: &str, retention: Duration) -> anyhow
 
 /// Logs once when disk space is short, and once when it is sufficient again. Entries are not
 /// deleted earlier because of it.
-async fn watch_space(context: &Context, alarmed: bool, retries: &Retries) -> bool {
+async fn watch_space(context: &JobContext, alarmed: bool, retries: &Retries) -> bool {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let wanted = context.settings.postgres.matriarch.min_free_space;
     let Ok((free, holds)) = off_loop(move || {
@@ -319,7 +319,7 @@ async fn watch_space(context: &Context, alarmed: bool, retries: &Retries) -> boo
 }
 
 /// Completes deletions that were interrupted.
-async fn go_on(context: &Context, retries: &Retries) {
+async fn go_on(context: &JobContext, retries: &Retries) {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let (gone, failed) = match off_loop(move || Ok(purge::resume(&quarantine))).await {
         Ok(done) => done,
@@ -332,7 +332,7 @@ async fn go_on(context: &Context, retries: &Retries) {
 }
 
 /// Notes that the data directory was restored from a backup, and that no server has run on it yet.
-pub(super) async fn restored(context: &Context) {
+pub(super) async fn restored(context: &JobContext) {
     let paths = context.settings.paths.clone();
     let noted = async {
         let control = controldata::read(&paths).await?;
@@ -346,14 +346,14 @@ pub(super) async fn restored(context: &Context) {
 
 /// Checks if the restored server streams now. If it does, the backup counts as a copy. Returns true
 /// if that is new.
-async fn test_backup(context: &Context) -> bool {
+async fn test_backup(context: &JobContext) -> bool {
     let paths = context.settings.paths.clone();
     let of = paths.clone();
     let Ok(Some(system_id)) = off_loop(move || Ok(data_dir::untested_backup(&of))).await else {
         return false;
     };
     let streams = async {
-        let session = Session::open(&context.settings.local(), Terms::default()).await?;
+        let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
         let reach = replication::reach(&session).await?;
         anyhow::Ok(reach.is_current && session.system_id() == system_id)
     };

@@ -4,22 +4,24 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use api::audit::Act;
+use api::audit::AuditEvent;
 use config::{NodeName, ReplicaMethod};
 use coordinator::RemovalReason;
-use coordinator::data_dir::Copy;
+use coordinator::data_dir::VerifiedCopy;
 use dcs::{Initialize, Lsn, SystemId};
 
 use crate::data_dir;
-use crate::data_dir::{Beside, Turn, restore};
-use crate::jobs::initdb_clone::{KILL, address, clone, in_turn, leadership, request, retire, turn};
+use crate::data_dir::{LockAttempt, PendingCopy, restore};
+use crate::jobs::initdb_clone::{KILL, address, clone, leadership, request, retire, turn, with_cluster_lock};
 use crate::jobs::purge::folder;
-use crate::jobs::{Context, JobEffect, archive, evidence};
-use crate::postgres::clone::Order;
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::replication::Lineage;
-use crate::postgres::unfinished::Work;
-use crate::postgres::{Complete, Paths, clone as tool, conf, controldata, off_loop, process, replication};
+use crate::jobs::{JobContext, JobEffect, archive, evidence};
+use crate::postgres::clone::CloneOptions;
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::replication::TimelineHistory;
+use crate::postgres::unfinished::UnfinishedWork;
+use crate::postgres::{
+    CompleteDataDir, Paths, clone as tool, conf, controldata, off_loop, process, replication,
+};
 
 /// Time to wait for the cluster-wide lock. It is long, because otherwise the finished copy would be
 /// lost.
@@ -28,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 /// Clones a member beside the data directory, verifies the copy, and exchanges the two if the
 /// safety checks pass.
 pub async fn reclone(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
     leader: &NodeName,
     from: &NodeName,
@@ -48,7 +50,7 @@ pub async fn reclone(
     let own = !plain
         && settings.postgres.create_replica_methods.iter().any(|method| *method != ReplicaMethod::Basebackup);
     let apart = off_loop(move || {
-        data_dir::would_agree(&paths, &asked).map_err(std::io::Error::other)?;
+        data_dir::check_without_stopping(&paths, &asked).map_err(std::io::Error::other)?;
         match own {
             true => Ok(Some("create_replica_methods names commands that fill the place itself")),
             false => data_dir::cannot_be_exchanged(&paths, &options),
@@ -63,16 +65,17 @@ pub async fn reclone(
     data_dir::reached("cloned");
     // Wait long for the lock, because the copy took long.
     let turn = turn(context, "exchanging a data directory for a new copy", PATIENCE).await?;
-    in_turn(context, Some(&turn), exchange(context, grounds, leader, (beside, complete), &turn)).await
+    with_cluster_lock(context, Some(&turn), exchange(context, grounds, leader, (beside, complete), &turn))
+        .await
 }
 
 /// Creates and verifies the copy.
 async fn copy(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
     from: &NodeName,
     system_id: SystemId,
-) -> anyhow::Result<(Beside, Complete)> {
+) -> anyhow::Result<(PendingCopy, CompleteDataDir)> {
     let settings = &context.settings;
     let (host, port) = address(context, from)?;
     let (paths, quarantine) = (settings.paths.clone(), settings.node.matriarch.quarantine_dir.clone());
@@ -81,7 +84,7 @@ async fn copy(
         data_dir::prepare(&paths, &quarantine, grounds, &why).map_err(std::io::Error::other)
     })
     .await?;
-    let order = Order {
+    let order = CloneOptions {
         source: settings.source(&host, port),
         system_id: Some(system_id),
         options: settings.postgres.basebackup.clone(),
@@ -96,11 +99,11 @@ async fn copy(
 
 /// Collects all evidence again, and exchanges the copy and the data directory.
 async fn exchange(
-    context: &Context,
+    context: &JobContext,
     grounds: RemovalReason,
     leader: &NodeName,
-    (beside, complete): (Beside, Complete),
-    turn: &Turn,
+    (beside, complete): (PendingCopy, CompleteDataDir),
+    turn: &LockAttempt,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let copied = controldata::read_from(&settings.paths, beside.path()).await?;
@@ -111,11 +114,11 @@ async fn exchange(
     let mut asked = request(context, grounds, Some(leadership(context, leader).await?))?;
     asked.turn = Some(turn.clone());
     evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
-    asked.copy = Some(Copy {
+    asked.copy = Some(VerifiedCopy {
         system_id: copied.system_id,
         timeline: copied.timeline,
         leaders: leaders.switches.iter().map(|switch| switch.timeline).chain([leaders.timeline]).collect(),
-        is_near: data_dir::are_near(beside.path(), &settings.paths.data_dir),
+        is_near: data_dir::same_file_system(beside.path(), &settings.paths.data_dir),
     });
     let paths = settings.paths.clone();
     let act = evidence::planned(context, data_dir::audit::EXCHANGE, grounds);
@@ -135,19 +138,20 @@ async fn exchange(
 
 /// Returns the last WAL position of the old directory that the leader's history contains. The new
 /// server votes only after it has passed this position.
-pub(super) async fn floor(context: &Context, leaders: &Lineage) -> anyhow::Result<Lsn> {
+pub(super) async fn floor(context: &JobContext, leaders: &TimelineHistory) -> anyhow::Result<Lsn> {
     let paths = &context.settings.paths;
     let control = controldata::read(paths).await.context("reading the old control file")?;
     let left = leaders.switches.iter().rfind(|switch| switch.timeline <= control.timeline);
     let left = left.filter(|_| control.timeline != leaders.timeline).map_or(Lsn(u64::MAX), |left| left.at);
-    let marked = Work::Rewind.read(paths)?.and_then(|mark| mark.floor).map(Lsn).unwrap_or_default();
+    let marked = UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.floor).map(Lsn).unwrap_or_default();
     Ok(control.min_recovery.max(control.checkpoint).max(marked).min(left))
 }
 
 /// Returns the leader's timeline and its history.
-pub(super) async fn lineage(context: &Context, leader: &NodeName) -> anyhow::Result<Lineage> {
+pub(super) async fn lineage(context: &JobContext, leader: &NodeName) -> anyhow::Result<TimelineHistory> {
     let (host, port) = address(context, leader)?;
-    let session = Session::open(&context.settings.remote(&host, port), Terms::default()).await?;
+    let session =
+        PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
     Ok(replication::lineage(&session).await?)
 }
 
@@ -155,7 +159,7 @@ pub(super) async fn lineage(context: &Context, leader: &NodeName) -> anyhow::Res
 const LOCK_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Checks whether the restore would be allowed, if Postgres were stopped.
-pub async fn consent(context: &Context, leader: &NodeName, entry: &str) -> anyhow::Result<()> {
+pub async fn consent(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<()> {
     let leadership = leadership(context, leader).await?;
     let (entry, cluster) = (folder(context, entry)?, leadership.cluster);
     let mut asked = request(context, RemovalReason::Reinitialize, Some(leadership))?;
@@ -163,7 +167,7 @@ pub async fn consent(context: &Context, leader: &NodeName, entry: &str) -> anyho
     let paths = context.settings.paths.clone();
     let judged = off_loop(move || {
         restore::check(&paths, &entry, cluster)
-            .and_then(|()| data_dir::would_agree(&paths, &asked))
+            .and_then(|()| data_dir::check_without_stopping(&paths, &asked))
             .map_err(std::io::Error::other)
     });
     Ok(judged.await?)
@@ -171,7 +175,7 @@ pub async fn consent(context: &Context, leader: &NodeName, entry: &str) -> anyho
 
 /// Exchanges the data directory and an entry, if the safety checks pass. After that, the node
 /// compares the restored data with the leader, as after any start.
-pub async fn restore(context: &Context, leader: &NodeName, entry: &str) -> anyhow::Result<JobEffect> {
+pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<JobEffect> {
     let turn = turn(context, "putting back what the quarantine holds", LOCK_PATIENCE).await?;
     let work = async {
         let folder = folder(context, entry)?;
@@ -182,7 +186,7 @@ pub async fn restore(context: &Context, leader: &NodeName, entry: &str) -> anyho
         asked.turn = Some(turn.clone());
         evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
         let act = evidence::planned(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
-        let act = Act { why: format!("{} takes its place", folder.display()), ..act };
+        let act = AuditEvent { why: format!("{} takes its place", folder.display()), ..act };
         let paths = context.settings.paths.clone();
         let restored = off_loop(move || {
             data_dir::audit::restore(&paths, stopped, asked, (&folder, floor), &act)
@@ -192,7 +196,7 @@ pub async fn restore(context: &Context, leader: &NodeName, entry: &str) -> anyho
         evidence::remember(context).await;
         Ok(restored?)
     };
-    let aside = in_turn(context, Some(&turn), work).await?;
+    let aside = with_cluster_lock(context, Some(&turn), work).await?;
     tracing::warn!(
         "{entry} was put back from the quarantine; what was in its place is whole in {}",
         aside.display()

@@ -6,24 +6,24 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use config::{Ability, Arguments, NodeName, Rewind};
+use config::{NodeName, RewindPolicy, ToolArguments, VersionFeature};
 use coordinator::RemovalReason;
 use dcs::{Lsn, Timeline};
 
 use crate::data_dir;
-use crate::data_dir::snapshot::{SnapshotError, Subject};
-use crate::data_dir::{Turn, WalBackup, snapshot};
+use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
+use crate::data_dir::{LockAttempt, WalBackup, snapshot};
 use crate::jobs::archive::{ARCHIVE, archive_ready, archiver};
-use crate::jobs::initdb_clone::{KILL, RECOVERY, address, in_turn, leadership, request, turn};
-use crate::jobs::{Context, JobEffect, archive, evidence};
+use crate::jobs::initdb_clone::{KILL, RECOVERY, address, leadership, request, turn, with_cluster_lock};
+use crate::jobs::{JobContext, JobEffect, archive, evidence};
 use crate::os::program::{CommandError, Program};
 use crate::postgres::conninfo::write_pgpass;
-use crate::postgres::controldata::{ControlError, State};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::unfinished::{Mark, Work};
+use crate::postgres::controldata::{ControlError, DbState};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::waldump::GLANCE;
 use crate::postgres::{
-    Conninfo, Paths, Stopped, Target, conf, controldata, files, off_loop, process, query, replication,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, off_loop, process, query, replication,
     start_stop, waldump,
 };
 
@@ -31,16 +31,16 @@ use crate::postgres::{
 const TURN: Duration = Duration::from_secs(300);
 
 /// Runs crash recovery on a stopped primary, after copying its WAL.
-pub async fn recover_crash(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let stopped = process::kill_all(&settings.paths, KILL).await?;
     let control = controldata::read(&settings.paths).await?;
-    let (stopped, capsule) = capsule(context, stopped, Some(control.redo)).await?;
-    let snapshot = snapshot(context, &stopped, &capsule).await?;
+    let (stopped, saved_wal) = saved_wal(context, stopped, Some(control.redo)).await?;
+    let snapshot = snapshot(context, &stopped, &saved_wal).await?;
     // The configuration may be that of a standby, or outdated.
     conf::put(&settings.paths, &settings.primary_conf()).await?;
     let archive = archive::command(context).await;
-    run_crash_recovery(&settings.paths, &stopped, &capsule, archive.as_deref(), RECOVERY).await?;
+    run_crash_recovery(&settings.paths, &stopped, &saved_wal, archive.as_deref(), RECOVERY).await?;
     if let Some(entry) = snapshot {
         let paths = settings.paths.clone();
         off_loop(move || data_dir::snapshot::recovered(&entry, &paths)).await?;
@@ -49,7 +49,7 @@ pub async fn recover_crash(context: &Context) -> anyhow::Result<JobEffect> {
 }
 
 /// Runs `pg_rewind` with the leader as source, after copying the WAL that the leader does not have.
-pub async fn rewind(context: &Context, from: &NodeName) -> anyhow::Result<JobEffect> {
+pub async fn rewind(context: &JobContext, from: &NodeName) -> anyhow::Result<JobEffect> {
     // Since PostgreSQL 15, `pg_rewind` reads every file of the source, even one of size 0. It would
     // fail at a socket or pipe and leave this directory half rewound.
     let record = context.view.members.get(from).filter(|_| context.settings.version >= 150_000);
@@ -60,10 +60,10 @@ pub async fn rewind(context: &Context, from: &NodeName) -> anyhow::Result<JobEff
         );
     }
     let turn = turn(context, "a rewind", TURN).await?;
-    in_turn(context, Some(&turn), rewind_in(context, from, &turn)).await
+    with_cluster_lock(context, Some(&turn), rewind_in(context, from, &turn)).await
 }
 
-async fn rewind_in(context: &Context, from: &NodeName, turn: &Turn) -> anyhow::Result<JobEffect> {
+async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
     let (host, port) = address(context, from)?;
@@ -81,16 +81,16 @@ async fn rewind_in(context: &Context, from: &NodeName, turn: &Turn) -> anyhow::R
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
     let fork = fork(context, &host, port, control.timeline).await?.min(end);
     let start = waldump::checkpoint_before(&settings.paths, &control, fork).await?;
-    let (stopped, capsule) = match kept {
+    let (stopped, saved_wal) = match kept {
         Some(kept) => (stopped, kept),
-        None => capsule(context, stopped, start).await?,
+        None => saved_wal(context, stopped, start).await?,
     };
-    snapshot(context, &stopped, &capsule).await?;
+    snapshot(context, &stopped, &saved_wal).await?;
     // `pg_rewind` reads `restore_command` from the local configuration. That of a primary has none,
     // and an interrupted attempt may have left the configuration of the source.
     let (conf, _) = settings.standby_conf(None, &BTreeMap::new());
     conf::put(&settings.paths, &conf).await?;
-    let order = RewindOrder {
+    let order = RewindOptions {
         source: settings.remote(&host, port),
         options: settings.postgres.rewind.clone(),
         restore_command: archive::setting(context, "restore_command").await,
@@ -99,7 +99,7 @@ async fn rewind_in(context: &Context, from: &NodeName, turn: &Turn) -> anyhow::R
         // The server must only pass the fork, because the leader does not have the WAL after it.
         floor: fork,
     };
-    run_pg_rewind(&settings.paths, &stopped, &capsule, &order).await?;
+    run_pg_rewind(&settings.paths, &stopped, &saved_wal, &order).await?;
     nudge(&order.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
     let paths = settings.paths.clone();
@@ -114,37 +114,38 @@ async fn rewind_in(context: &Context, from: &NodeName, turn: &Turn) -> anyhow::R
 /// Makes the leader write one WAL record. The rewound server must pass the leader's position before
 /// it accepts connections. If that position is at the start of an empty segment, an idle leader may
 /// write nothing for 30 s.
-async fn nudge(source: &Target) {
+async fn nudge(source: &ConnectTarget) {
     // If the leader does not answer, its next write has the same effect.
-    if let Ok(session) = Session::open(source, Terms::default()).await {
+    if let Ok(session) = PostgresSession::open(source, SessionTimeouts::default()).await {
         let _ = session.simple("SELECT txid_current()").await;
     }
 }
 
 /// Returns where the leader's history left this timeline, or the maximum position if it did not.
-async fn fork(context: &Context, host: &str, port: u16, timeline: Timeline) -> anyhow::Result<Lsn> {
-    let session = Session::open(&context.settings.remote(host, port), Terms::default()).await?;
+async fn fork(context: &JobContext, host: &str, port: u16, timeline: Timeline) -> anyhow::Result<Lsn> {
+    let session =
+        PostgresSession::open(&context.settings.remote(host, port), SessionTimeouts::default()).await?;
     let lineage = replication::lineage(&session).await?;
     let left = lineage.switches.iter().rfind(|switch| switch.timeline <= timeline);
     Ok(left.map_or(Lsn(u64::MAX), |switch| switch.at))
 }
 
 /// Copies the WAL that a repair could lose: from `from` on, or all that is left.
-async fn capsule(
-    context: &Context,
+async fn saved_wal(
+    context: &JobContext,
     stopped: Stopped,
     from: Option<Lsn>,
 ) -> anyhow::Result<(Stopped, WalBackup)> {
     let paths = context.settings.paths.clone();
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let control = controldata::read(&paths).await?;
-    let (stopped, capsule) = off_loop(move || {
-        let copied = data_dir::capsule(&paths, &stopped, &quarantine, &control, from);
-        copied.map(|capsule| (stopped, capsule)).map_err(std::io::Error::other)
+    let (stopped, saved_wal) = off_loop(move || {
+        let copied = data_dir::saved_wal(&paths, &stopped, &quarantine, &control, from);
+        copied.map(|saved_wal| (stopped, saved_wal)).map_err(std::io::Error::other)
     })
     .await?;
-    tracing::info!("the WAL that a repair could lose was copied to {}", capsule.directory().display());
-    Ok((stopped, capsule))
+    tracing::info!("the WAL that a repair could lose was copied to {}", saved_wal.directory().display());
+    Ok((stopped, saved_wal))
 }
 
 /// Takes a snapshot of the data directory, if a driver works here. Returns its entry in the
@@ -154,25 +155,25 @@ async fn capsule(
 /// Fails if there is no snapshot but `matriarch.rewind` requires one. Then the directory must not
 /// be changed.
 async fn snapshot(
-    context: &Context,
+    context: &JobContext,
     stopped: &Stopped,
-    capsule: &WalBackup,
+    saved_wal: &WalBackup,
 ) -> anyhow::Result<Option<PathBuf>> {
     let settings = &context.settings;
     let own = &settings.postgres.matriarch;
-    let subject = Subject {
+    let subject = SnapshotSource {
         paths: settings.paths.clone(),
         quarantine: own.quarantine_dir.clone(),
         command: own.snapshot_command.clone(),
     };
-    match snapshot::take(&subject, stopped, capsule).await {
+    match snapshot::take(&subject, stopped, saved_wal).await {
         Ok(entry) => {
             if let Some(entry) = &entry {
                 tracing::info!("a snapshot of the data directory is kept in {}", entry.display());
             }
             Ok(entry)
         }
-        Err(error) if own.rewind == Rewind::Snapshot => anyhow::bail!(
+        Err(error) if own.rewind == RewindPolicy::Snapshot => anyhow::bail!(
             "the data directory stays as it is: matriarch.rewind asks for a snapshot before anything is written over, and {error}. \
              Write matriarch.snapshot_command, or matriarch.rewind: capsule if the copy of the log is enough"
         ),
@@ -226,7 +227,7 @@ pub async fn run_crash_recovery(
         .in_c_locale();
     let output = start_stop::past_stale_pid_file(paths, single).run(deadline).await?;
     let state = controldata::read(paths).await?.state;
-    if state != State::ShutDown {
+    if state != DbState::ShutDown {
         return Err(RewindError::NotRecovered { state, tail: output.tail() });
     }
     Ok(())
@@ -234,11 +235,11 @@ pub async fn run_crash_recovery(
 
 /// The source of a rewind, and its options.
 #[derive(Debug, Clone)]
-pub struct RewindOrder {
+pub struct RewindOptions {
     /// The leader, with the login for `pg_rewind`.
-    pub source: Target,
+    pub source: ConnectTarget,
     /// The setting `postgresql.rewind`: options of the operator.
-    pub options: Arguments,
+    pub options: ToolArguments,
     /// `restore_command`, if it is set. It is used to fetch missing WAL (P233).
     pub restore_command: Option<String>,
     /// `archive_command`, if archiving is on.
@@ -255,8 +256,8 @@ pub struct RewindOrder {
 pub async fn run_pg_rewind(
     paths: &Paths,
     stopped: &Stopped,
-    capsule: &WalBackup,
-    order: &RewindOrder,
+    saved_wal: &WalBackup,
+    order: &RewindOptions,
 ) -> Result<(), RewindError> {
     prepare_rewind(paths, stopped, order).await?;
     let (pgpass, source) = (paths.pgpass.clone(), order.source.clone());
@@ -267,11 +268,11 @@ pub async fn run_pg_rewind(
         .with("application_name", "matriarch rewind")
         .with("target_session_attrs", "read-write")
         .patient();
-    let mut mark = Mark {
+    let mut mark = UnfinishedMark {
         what: format!("a rewind from {}:{}", order.source.host, order.source.port),
         floor: Some(order.floor.0),
-        log: Some(capsule.directory().to_owned()),
-        ..Mark::default()
+        log: Some(saved_wal.directory().to_owned()),
+        ..UnfinishedMark::default()
     };
     set_mark(paths, &mark).await?;
     let mut program = Program::new(paths.program("pg_rewind"))
@@ -289,12 +290,12 @@ pub async fn run_pg_rewind(
     let elsewhere = paths.config_dir() != paths.data_dir;
     // Older versions of `pg_rewind` only find postgresql.conf in the data directory.
     let restores = order.restore_command.is_some()
-        && Ability::RewindRestores.of(order.version)
-        && (!elsewhere || Ability::RewindFindsConfig.of(order.version));
+        && VersionFeature::RewindRestores.of(order.version)
+        && (!elsewhere || VersionFeature::RewindFindsConfig.of(order.version));
     if restores {
         program = program.arg("--restore-target-wal");
     }
-    if elsewhere && Ability::RewindFindsConfig.of(order.version) {
+    if elsewhere && VersionFeature::RewindFindsConfig.of(order.version) {
         program = program.arg(format!("--config-file={}", paths.conf().display()));
     }
     let mut fetched = None;
@@ -325,7 +326,7 @@ pub async fn run_pg_rewind(
 
 /// Checks everything that can fail before the directory is marked, because a marked directory is
 /// not started.
-async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOrder) -> Result<(), RewindError> {
+async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOptions) -> Result<(), RewindError> {
     right_proof(paths, stopped)?;
     Program::new(paths.program("pg_rewind")).arg("--version").run(GLANCE).await?;
     match &order.archive_command {
@@ -350,9 +351,9 @@ fn tell(left: &[String]) {
     }
 }
 
-async fn set_mark(paths: &Paths, mark: &Mark) -> Result<(), RewindError> {
+async fn set_mark(paths: &Paths, mark: &UnfinishedMark) -> Result<(), RewindError> {
     let (paths, mark) = (paths.clone(), mark.clone());
-    off_loop(move || Work::Rewind.mark(&paths, &mark))
+    off_loop(move || UnfinishedWork::Rewind.mark(&paths, &mark))
         .await
         .map_err(failed("marking the data directory as being rewound"))
 }
@@ -401,7 +402,7 @@ pub enum RewindError {
     )]
     NotRecovered {
         /// State in the control file.
-        state: State,
+        state: DbState,
         /// End of the program's output.
         tail: String,
     },

@@ -8,9 +8,9 @@ use config::{NodeName, PermanentSlot};
 use coordinator::{StopMode, Upstream};
 use dcs::Lsn;
 
-use crate::jobs::{Context, JobEffect, initdb_clone, start_stop};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::slots::Original;
+use crate::jobs::{JobContext, JobEffect, initdb_clone, start_stop};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::slots::LeaderSlot;
 use crate::postgres::{off_loop, slots};
 
 /// Time limit for a query to the leader. It also sends WAL segments.
@@ -18,7 +18,7 @@ const FETCH: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Copies these slots from the leader into the data directory of this standby.
 pub async fn copy(
-    context: &Context,
+    context: &JobContext,
     from: &NodeName,
     names: &BTreeSet<String>,
     upstream: Option<&Upstream>,
@@ -60,9 +60,9 @@ pub async fn copy(
 
 /// Fetches the WAL segments that these slots need and that are missing here.
 async fn fetch(
-    context: &Context,
-    leader: &Session,
-    originals: &[Original],
+    context: &JobContext,
+    leader: &PostgresSession,
+    originals: &[LeaderSlot],
     replayed: Lsn,
 ) -> anyhow::Result<Vec<String>> {
     let paths = &context.settings.paths;
@@ -78,16 +78,18 @@ async fn fetch(
 /// Reads the slots from the leader and checks that this server can have them. Also returns the
 /// fetched WAL segments and the replay position of this server.
 async fn originals(
-    context: &Context,
+    context: &JobContext,
     from: &NodeName,
     names: &BTreeSet<String>,
-) -> anyhow::Result<(Session, Vec<Original>, Vec<String>, Lsn)> {
+) -> anyhow::Result<(PostgresSession, Vec<LeaderSlot>, Vec<String>, Lsn)> {
     let settings = &context.settings;
     let local = context.session.as_ref().context("Postgres does not answer")?;
     let (host, port) = initdb_clone::address(context, from)?;
-    let leader =
-        Session::open(&settings.remote(&host, port), Terms { deadline: FETCH, statement_timeout: FETCH })
-            .await?;
+    let leader = PostgresSession::open(
+        &settings.remote(&host, port),
+        SessionTimeouts { deadline: FETCH, statement_timeout: FETCH },
+    )
+    .await?;
     ensure!(!leader.is_in_recovery().await?, "{from} does not take writes");
     ensure!(leader.system_id() == local.system_id(), "{from} is of another cluster");
     let major = |version: u32| version / 10_000;
@@ -97,20 +99,20 @@ async fn originals(
     );
     let names: Vec<String> = names.iter().cloned().collect();
     let found = slots::read(&leader, &names).await?;
-    let meant = |original: &Original| match settings.cluster.slots.get(&original.name) {
+    let meant = |original: &LeaderSlot| match settings.cluster.slots.get(&original.name) {
         Some(PermanentSlot::Logical { database, plugin }) => {
             *database == original.database && *plugin == original.plugin
         }
         _ => false,
     };
-    let mut originals: Vec<Original> = found.into_iter().filter(meant).collect();
+    let mut originals: Vec<LeaderSlot> = found.into_iter().filter(meant).collect();
     ensure!(
         !originals.is_empty(),
         "{from} has no such slots with the database and plugin of the cluster's settings"
     );
     let (present, replayed, syncs) = slots::room(local).await?;
     if syncs {
-        originals.iter_mut().try_for_each(Original::give_to_postgres)?;
+        originals.iter_mut().try_for_each(LeaderSlot::give_to_postgres)?;
     }
     // Check the configured values, because the server is restarted with them.
     let parameter = |name: &str| settings.postgres.parameters.get(name).map(String::as_str);
@@ -134,6 +136,6 @@ async fn originals(
     Ok((leader, originals, fetched, replayed))
 }
 
-fn lacks_wal(original: &Original) -> String {
+fn lacks_wal(original: &LeaderSlot) -> String {
     format!("not all WAL is here that {} needs (from …{} on)", original.name, original.segment)
 }

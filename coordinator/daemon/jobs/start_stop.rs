@@ -8,11 +8,11 @@ use coordinator::sync::standby_names;
 use coordinator::{StopMode, Upstream};
 use dcs::{Epoch, Timeline};
 
-use crate::jobs::{Context, JobEffect, archive, point_in_time};
+use crate::jobs::{JobContext, JobEffect, archive, point_in_time};
 use crate::os::operator_command;
-use crate::postgres::progress::{Patience, Recovery};
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::start_stop::{RunError, Start, Stop};
+use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use crate::postgres::{
     Postmaster, Stopped, conf, conninfo, controldata, hba_lockout, off_loop, process, promote, start_check,
     start_stop,
@@ -32,7 +32,7 @@ const CONSISTENT: Duration = Duration::from_secs(5);
 const PROMOTION: Duration = Duration::from_secs(600);
 
 /// Starts a standby that follows `upstream`, or one without an upstream.
-pub async fn start_standby(context: &Context, upstream: Option<&Upstream>) -> anyhow::Result<JobEffect> {
+pub async fn start_standby(context: &JobContext, upstream: Option<&Upstream>) -> anyhow::Result<JobEffect> {
     let stopped = process::kill_all(&context.settings.paths, KILL).await?;
     start_standby_from(context, stopped, upstream, None, false).await
 }
@@ -40,7 +40,7 @@ pub async fn start_standby(context: &Context, upstream: Option<&Upstream>) -> an
 /// Starts a standby that ran until now. If `upstream` is `None`, it keeps that of its files: the
 /// store may not list that server now, and the standby would receive no WAL.
 pub async fn start_standby_again(
-    context: &Context,
+    context: &JobContext,
     stopped: Stopped,
     upstream: Option<&Upstream>,
     timeout: Option<Duration>,
@@ -49,7 +49,7 @@ pub async fn start_standby_again(
 }
 
 pub(super) async fn start_standby_from(
-    context: &Context,
+    context: &JobContext,
     stopped: Stopped,
     upstream: Option<&Upstream>,
     timeout: Option<Duration>,
@@ -60,7 +60,7 @@ pub(super) async fn start_standby_from(
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
     let ((own, reached), paths) = (control.reached(), settings.paths.clone());
-    let strangers = off_loop(move || promote::forget_strangers(&paths, own, reached)).await?;
+    let strangers = off_loop(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
     if !strangers.is_empty() {
         tracing::info!(
             "timelines {strangers:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
@@ -68,13 +68,13 @@ pub(super) async fn start_standby_from(
     }
     let conf = write_standby_conf(context, upstream, &control.limits, keeps_upstream).await?;
     let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENT);
-    start(context, stopped, (Start::Standby, upstream), &conf, None, wait, false).await
+    start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
 }
 
 /// Writes the configuration of a standby that follows `upstream`, and its password file. Returns the
 /// configuration.
 async fn write_standby_conf(
-    context: &Context,
+    context: &JobContext,
     upstream: Option<&Upstream>,
     limits: &std::collections::BTreeMap<&'static str, i64>,
     keeps_upstream: bool,
@@ -99,9 +99,9 @@ async fn write_standby_conf(
 /// Starts the server. If it ends because of new settings, starts it with the settings of its last
 /// successful start.
 async fn start(
-    context: &Context,
+    context: &JobContext,
     stopped: Stopped,
-    role: (Start, Option<&Upstream>),
+    role: (StartRole, Option<&Upstream>),
     conf: &conf::Conf,
     epoch: Option<Epoch>,
     wait: Duration,
@@ -132,9 +132,9 @@ async fn start(
 /// loop watches the server. It is not started if the lease of `epoch` has expired. If `closed`,
 /// clients cannot connect.
 async fn start_with(
-    context: &Context,
+    context: &JobContext,
     stopped: Stopped,
-    (how, upstream): (Start, Option<&Upstream>),
+    (how, upstream): (StartRole, Option<&Upstream>),
     conf: &conf::Conf,
     epoch: Option<Epoch>,
     wait: Duration,
@@ -148,7 +148,7 @@ async fn start_with(
     }
     let may = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
     let data_dir = settings.paths.data_dir.clone();
-    let recovery = off_loop(move || Ok(Recovery::begin(&data_dir))).await?;
+    let recovery = off_loop(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
     let postmaster = Arc::new(start_stop::start(&settings.paths, stopped, how, &line, may).await?);
     context.lease.flags.cover(&postmaster);
     if !may() {
@@ -158,13 +158,13 @@ async fn start_with(
     }
     match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
         Ok(()) => {
-            if how == Start::Primary && !closed && !context.untested {
+            if how == StartRole::Primary && !closed && !context.untested {
                 context.pgbouncers.takes_writes();
             }
             let paths = settings.paths.clone();
             let rate = off_loop(move || {
                 conf::save_copies(&paths).map_err(std::io::Error::other)?;
-                Ok(recovery.end(&paths.data_dir).filter(|_| how == Start::Primary))
+                Ok(recovery.end(&paths.data_dir).filter(|_| how == StartRole::Primary))
             });
             if let Some(rate) = rate.await? {
                 postmaster.note_recovery(rate);
@@ -177,14 +177,14 @@ async fn start_with(
 }
 
 /// Starts a stopped primary while this node holds the leader lease.
-pub async fn start_primary(context: &Context, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
+pub async fn start_primary(context: &JobContext, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
     let stopped = process::kill_all(&context.settings.paths, KILL).await?;
     context.pgbouncers.paused_after_crash().await;
     start_primary_from(context, stopped, epoch, None, closed).await
 }
 
 async fn start_primary_from(
-    context: &Context,
+    context: &JobContext,
     stopped: Stopped,
     epoch: Epoch,
     timeout: Option<Duration>,
@@ -203,18 +203,18 @@ async fn start_primary_from(
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
     let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.primary_start_timeout);
     let wait = timeout.unwrap_or(wait);
-    start(context, stopped, (Start::Primary, None), &conf, Some(epoch), wait, closed).await
+    start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await
 }
 
 /// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server
 /// may accept writes only after both.
-async fn authorise(context: &Context, epoch: Epoch) -> anyhow::Result<()> {
+async fn authorise(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let proven = context.lease.prove().await?;
     ensure!(proven == epoch, "the lease is from another epoch than the one this was decided in");
     if let Some(postmaster) = &context.postmaster {
         context.lease.flags.cover(postmaster);
     }
-    context.lease.flags.arm_surely(&context.settings.paths).await?;
+    context.lease.flags.arm_confirmed(&context.settings.paths).await?;
     ensure!(context.lease.leads_in(epoch), "the lease was lost before the fencer was armed");
     Ok(())
 }
@@ -222,7 +222,7 @@ async fn authorise(context: &Context, epoch: Epoch) -> anyhow::Result<()> {
 /// Starts a restored backup while this node holds the leader lease. `over` replaces other settings.
 /// Returns as soon as the process exists.
 pub(super) async fn start_restored(
-    context: &Context,
+    context: &JobContext,
     conf: &conf::Conf,
     over: impl IntoIterator<Item = (String, String)>,
     epoch: Epoch,
@@ -235,22 +235,23 @@ pub(super) async fn start_restored(
     line.extend(over);
     let may = || context.lease.leads_in(epoch);
     let postmaster =
-        Arc::new(start_stop::start(&settings.paths, stopped, Start::Restored, &line, may).await?);
+        Arc::new(start_stop::start(&settings.paths, stopped, StartRole::Restored, &line, may).await?);
     context.lease.flags.cover(&postmaster);
     Ok(postmaster)
 }
 
 /// Stops the restored server after its recovery.
-pub(super) async fn halt_restored(context: &Context, postmaster: &Postmaster) -> anyhow::Result<()> {
+pub(super) async fn halt_restored(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
     let halted =
-        start_stop::stop(&context.settings.paths, postmaster, Stop::Fast, fast_deadline(context)).await?;
+        start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, fast_deadline(context))
+            .await?;
     anyhow::ensure!(halted.killed.is_none(), "the restored server had to be killed: {:?}", halted.killed);
     Ok(())
 }
 
 /// Promotes the standby while this node holds the leader lease, and writes the configuration of a
 /// primary.
-pub async fn promote(context: &Context, epoch: Epoch, above: Timeline) -> anyhow::Result<JobEffect> {
+pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let (Some(postmaster), Some(session)) = (&context.postmaster, &context.session) else {
         bail!("Postgres does not answer");
@@ -258,14 +259,16 @@ pub async fn promote(context: &Context, epoch: Epoch, above: Timeline) -> anyhow
     operator_command::pre_promote(settings.postgres.pre_promote.as_deref(), settings.postgres.pg_ctl_timeout)
         .await?;
     if context.unpromoted {
-        archive::sift(context, postmaster).await?;
+        archive::reject_damaged_wal(context, postmaster).await?;
     }
     authorise(context, epoch).await?;
     let own = match session.look().await {
         Ok(look) => look.timeline,
         // The monitoring session has a short timeout. Ask again, so that one late answer does not
         // cancel the promotion.
-        Err(_) => Session::open(&settings.local(), Terms::default()).await?.look().await?.timeline,
+        Err(_) => {
+            PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.look().await?.timeline
+        }
     };
     let paths = settings.paths.clone();
     off_loop(move || promote::reserve(&paths, own, above).map(drop))
@@ -285,7 +288,7 @@ pub async fn promote(context: &Context, epoch: Epoch, above: Timeline) -> anyhow
 }
 
 /// Stops the server. At the deadline, kills all processes of the instance.
-pub async fn stop(context: &Context, mode: StopMode) -> anyhow::Result<JobEffect> {
+pub async fn stop(context: &JobContext, mode: StopMode) -> anyhow::Result<JobEffect> {
     halt(context, mode).await?;
     if context.settings.cluster.standby_cluster.is_some() {
         archive::last_checkpoint(context).await;
@@ -293,15 +296,15 @@ pub async fn stop(context: &Context, mode: StopMode) -> anyhow::Result<JobEffect
     Ok(JobEffect::Stopped)
 }
 
-pub async fn halt(context: &Context, mode: StopMode) -> anyhow::Result<Stopped> {
+pub async fn halt(context: &JobContext, mode: StopMode) -> anyhow::Result<Stopped> {
     let how = match mode {
-        StopMode::Handover | StopMode::Fast => Stop::Fast,
-        StopMode::Immediate => Stop::Immediate,
+        StopMode::Handover | StopMode::Fast => ShutdownMode::Fast,
+        StopMode::Immediate => ShutdownMode::Immediate,
     };
     halt_by(context, mode, how).await
 }
 
-async fn halt_by(context: &Context, mode: StopMode, how: Stop) -> anyhow::Result<Stopped> {
+async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> anyhow::Result<Stopped> {
     let settings = &context.settings;
     let stopped = match &context.postmaster {
         None => process::kill_all(&settings.paths, KILL).await?,
@@ -315,9 +318,9 @@ async fn halt_by(context: &Context, mode: StopMode, how: Stop) -> anyhow::Result
             }
             let limit = settings.cluster.primary_stop_timeout;
             let patience = match how {
-                Stop::Immediate => Patience::Limit(IMMEDIATE),
-                _ if limit.is_zero() => Patience::Checkpoint(settings.postgres.pg_ctl_timeout),
-                _ => Patience::Limit(limit),
+                ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE),
+                _ if limit.is_zero() => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
+                _ => ShutdownTimeout::Limit(limit),
             };
             if mode != StopMode::Immediate {
                 operator_command::before_stop(
@@ -340,27 +343,27 @@ async fn halt_by(context: &Context, mode: StopMode, how: Stop) -> anyhow::Result
     Ok(stopped)
 }
 
-fn fast_deadline(context: &Context) -> Duration {
+fn fast_deadline(context: &JobContext) -> Duration {
     let limit = context.settings.cluster.primary_stop_timeout;
     if limit.is_zero() { context.settings.postgres.pg_ctl_timeout } else { limit }
 }
 
 /// Kills all remaining processes of the instance.
-pub async fn kill(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn kill(context: &JobContext) -> anyhow::Result<JobEffect> {
     process::kill_all(&context.settings.paths, KILL).await?;
     context.lease.flags.disarm();
     Ok(JobEffect::Stopped)
 }
 
 /// Runs a checkpoint while the server is in use.
-pub async fn checkpoint(context: &Context) -> anyhow::Result<JobEffect> {
+pub async fn checkpoint(context: &JobContext) -> anyhow::Result<JobEffect> {
     checkpoint_within(context, Duration::from_secs(3600)).await?;
     Ok(JobEffect::Same)
 }
 
 /// Uses its own session, because the monitoring session must continue to check the server.
-async fn checkpoint_within(context: &Context, limit: Duration) -> anyhow::Result<()> {
-    let session = match Session::open(&context.settings.local(), Terms::default()).await {
+async fn checkpoint_within(context: &JobContext, limit: Duration) -> anyhow::Result<()> {
+    let session = match PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await {
         Ok(session) => Arc::new(session),
         // A new session reads the system identifier, which fails if the control file is damaged.
         // The checkpoint repairs that file.
@@ -372,7 +375,7 @@ async fn checkpoint_within(context: &Context, limit: Duration) -> anyhow::Result
 /// Returns why the server would not start again after a restart with its current configuration, or
 /// `None`.
 pub async fn obstacle_to_restart(
-    context: &Context,
+    context: &JobContext,
     standby: Option<&Option<Upstream>>,
 ) -> anyhow::Result<Option<String>> {
     if context.postmaster.is_none() {
@@ -395,7 +398,7 @@ pub async fn obstacle_to_restart(
 /// Restarts the server in the same role. A leader keeps its lease. `timeout` limits only the start,
 /// as with Patroni, so the whole restart may take longer.
 pub async fn restart(
-    context: &Context,
+    context: &JobContext,
     standby: Option<&Option<Upstream>>,
     timeout: Option<Duration>,
     closed: bool,
@@ -403,14 +406,14 @@ pub async fn restart(
     if let Some(replacement) = &context.replacement {
         return point_in_time::replace(context, replacement, timeout).await;
     }
-    let stopped = halt_by(context, StopMode::Handover, Stop::ForRestart).await?;
+    let stopped = halt_by(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
     match standby {
         Some(upstream) => start_standby_again(context, stopped, upstream.as_ref(), timeout).await,
         None if context.settings.cluster.pause => {
             let conf = context.settings.primary_conf();
             conf::put(&context.settings.paths, &conf).await?;
             let wait = timeout.unwrap_or(context.settings.postgres.pg_ctl_timeout);
-            start(context, stopped, (Start::Primary, None), &conf, None, wait, closed).await
+            start(context, stopped, (StartRole::Primary, None), &conf, None, wait, closed).await
         }
         None => {
             let held = context.lease.state.borrow().leading();

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use dcs::Moment;
 use fencing::kill::kill;
-use fencing::process_table::Home;
+use fencing::process_table::DataDirIdentity;
 use tokio::sync::{Notify, watch};
 
-use crate::lease::fencer::{Fence, Unguarded};
+use crate::lease::fencer::{FencerClient, Unguarded};
 use crate::lease::{LeaseState, chain};
 use crate::os::timer::SuspendTimer;
 use crate::postgres::{Paths, Postmaster, process};
@@ -21,7 +21,7 @@ const KILL: Duration = Duration::from_secs(10);
 
 /// Flags that both threads can read and set.
 #[derive(Debug, Default)]
-pub struct Flags {
+pub struct LeaseFlags {
     /// True if Postgres may accept writes, so the hard deadline is enforced.
     armed: AtomicBool,
     /// True in pause: the cluster may then have more than one primary.
@@ -29,20 +29,20 @@ pub struct Flags {
     /// Time of the last cycle of the main loop. If the loop hangs, the lease is not renewed.
     last_cycle: AtomicU64,
     /// The instance to kill. It is determined early, because the disk may hang at the deadline.
-    home: Mutex<Option<Arc<Home>>>,
+    home: Mutex<Option<Arc<DataDirIdentity>>>,
     /// Wakes the lease thread after a change.
     rouse: Notify,
     /// The separate process that kills the instance at the deadline, even if this process fails.
-    pub fence: Fence,
+    pub fence: FencerClient,
 }
 
-impl Flags {
+impl LeaseFlags {
     /// Arms the hard deadline: from now on it kills the instance.
     pub fn arm(&self, paths: &Paths) {
         if self.armed.load(Ordering::SeqCst) {
             return;
         }
-        let home = Arc::new(Home::of(&paths.data_dir, paths.server_name()));
+        let home = Arc::new(DataDirIdentity::of(&paths.data_dir, paths.server_name()));
         *self.home.lock().unwrap_or_else(PoisonError::into_inner) = Some(home);
         self.armed.store(true, Ordering::SeqCst);
         self.rouse.notify_one();
@@ -54,7 +54,7 @@ impl Flags {
     ///
     /// # Errors
     /// Fails if the fencer does not confirm. Then Postgres must not accept writes.
-    pub async fn arm_surely(&self, paths: &Paths) -> Result<(), Unguarded> {
+    pub async fn arm_confirmed(&self, paths: &Paths) -> Result<(), Unguarded> {
         self.arm(paths);
         let number = self.fit(true);
         if self.enforced() { self.fence.confirm(number).await } else { Ok(()) }
@@ -120,12 +120,12 @@ impl Flags {
         self.armed.load(Ordering::SeqCst) && !self.paused.load(Ordering::SeqCst)
     }
 
-    pub(super) fn home(&self) -> Option<Arc<Home>> {
+    pub(super) fn home(&self) -> Option<Arc<DataDirIdentity>> {
         self.home.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Waits for the next change.
-    pub(super) async fn roused(&self) {
+    pub(super) async fn changed_flags(&self) {
         self.rouse.notified().await;
     }
 }
@@ -138,13 +138,13 @@ const KILL_ONCE: Duration = Duration::from_millis(500);
 /// lease, it gets `grace`: in this time the main loop must prove a lease or stop it.
 pub async fn enforce(
     state: Arc<watch::Sender<LeaseState>>,
-    flags: Arc<Flags>,
+    flags: Arc<LeaseFlags>,
     paths: Paths,
     grace: watch::Receiver<Duration>,
 ) {
     let mut changed = state.subscribe();
     let alarm = SuspendTimer::new();
-    let unknown = Home::of(&paths.data_dir, paths.server_name());
+    let unknown = DataDirIdentity::of(&paths.data_dir, paths.server_name());
     let mut unleased_since: Option<Moment> = None;
     loop {
         let held = changed.borrow_and_update().held;
@@ -167,7 +167,7 @@ pub async fn enforce(
         }
         tokio::select! {
             () = pass(&alarm, end) => {}
-            () = flags.roused() => {}
+            () = flags.changed_flags() => {}
             // This cannot fail, because this function holds the sender.
             _ = changed.changed() => {}
         }
@@ -182,7 +182,7 @@ async fn pass(alarm: &SuspendTimer, end: Option<Moment>) {
     }
 }
 
-fn kill_instance(state: &watch::Sender<LeaseState>, flags: &Flags, home: &Home) {
+fn kill_instance(state: &watch::Sender<LeaseState>, flags: &LeaseFlags, home: &DataDirIdentity) {
     match kill(home, KILL_ONCE) {
         Ok(_) => {
             flags.disarm();

@@ -5,7 +5,7 @@ pub(crate) mod fencer;
 pub(crate) mod flags;
 mod renew;
 
-pub use flags::Flags;
+pub use flags::LeaseFlags;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,11 +13,14 @@ use std::time::Duration;
 use anyhow::Context;
 use config::NodeName;
 use coordinator::HeldLease;
-use dcs::{Authority, Claim, Epoch, Keys, Moment, RenewError, Session, Status, StoreError};
+use dcs::{
+    ClusterKeys, Epoch, Moment, RenewError, StatusRecord, StoreError, StoreSession, TimelineClaim,
+    WriteAuthority,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::lease::fencer::supervisor::keep;
-use crate::lease::fencer::{Post, Unguarded};
+use crate::lease::fencer::{FencerLaunch, Unguarded};
 use crate::postgres::Paths;
 use crate::store::StoreConnection;
 
@@ -25,7 +28,7 @@ use crate::store::StoreConnection;
 #[derive(Debug, Clone, Default)]
 pub struct LeaseState {
     /// The session in the store. The member record expires with it.
-    pub session: Option<Session>,
+    pub session: Option<StoreSession>,
     /// The leader lease.
     pub held: Option<HeldLease>,
     /// The last epoch in which this node released the lease on purpose.
@@ -52,24 +55,24 @@ impl LeaseState {
 }
 
 /// Requests of the main loop to the lease thread.
-enum Order {
-    Acquire(Claim, oneshot::Sender<Result<bool, StoreError>>),
+enum LeaseCommand {
+    Acquire(TimelineClaim, oneshot::Sender<Result<bool, StoreError>>),
     /// Reserves another timeline in the same epoch.
-    Claim(Claim, oneshot::Sender<Result<bool, StoreError>>),
+    Claim(TimelineClaim, oneshot::Sender<Result<bool, StoreError>>),
     Adopt(oneshot::Sender<Result<bool, AdoptError>>),
     Prove(oneshot::Sender<Result<Epoch, RenewError>>),
-    Release(Option<Status>, oneshot::Sender<Result<bool, StoreError>>),
+    Release(Option<StatusRecord>, oneshot::Sender<Result<bool, StoreError>>),
     Ttl(Duration),
 }
 
 /// The main loop's handle of the lease thread.
 #[derive(Debug, Clone)]
 pub struct LeaseHandle {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<LeaseCommand>,
     /// The current state of the lease.
     pub state: watch::Receiver<LeaseState>,
     /// State that both threads share.
-    pub flags: Arc<Flags>,
+    pub flags: Arc<LeaseFlags>,
     /// A weak reference: when the lease thread ends, `state` is closed and the main loop notices
     /// it.
     publish: Weak<watch::Sender<LeaseState>>,
@@ -92,13 +95,13 @@ enum AdoptError {
 }
 
 /// Settings of the lease thread.
-pub struct Terms {
+pub struct LeaseSettings {
     /// Name of this node.
     pub me: NodeName,
     /// Connection settings of the store. The lease thread has its own connections.
     pub connection: StoreConnection,
     /// Keys of the cluster in the store.
-    pub keys: Keys,
+    pub keys: ClusterKeys,
     /// The `ttl` of the lease.
     pub ttl: Duration,
     /// Time limit for requests other than renewals.
@@ -106,7 +109,7 @@ pub struct Terms {
     /// The instance to kill at the hard deadline.
     pub paths: Paths,
     /// How to start the fencer.
-    pub post: Post,
+    pub post: FencerLaunch,
 }
 
 impl LeaseHandle {
@@ -114,11 +117,11 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(terms: Terms) -> anyhow::Result<Self> {
+    pub fn start(terms: LeaseSettings) -> anyhow::Result<Self> {
         let (orders, inbox) = mpsc::channel(8);
         let unguarded = Some("matriarch-fencer has not been started yet".to_owned());
         let (publish, state) = watch::channel(LeaseState { unguarded, ..LeaseState::default() });
-        let (publish, flags) = (Arc::new(publish), Arc::new(Flags::default()));
+        let (publish, flags) = (Arc::new(publish), Arc::new(LeaseFlags::default()));
         let kept = Arc::downgrade(&publish);
         let told = publish;
         flags.fence.set_grace(terms.ttl);
@@ -155,8 +158,8 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// Fails if the store does not answer or refuses.
-    pub async fn acquire(&self, claim: Claim) -> anyhow::Result<bool> {
-        self.ask(|answer| Order::Acquire(claim, answer)).await?.context("acquiring the leader lease")
+    pub async fn acquire(&self, claim: TimelineClaim) -> anyhow::Result<bool> {
+        self.ask(|answer| LeaseCommand::Acquire(claim, answer)).await?.context("acquiring the leader lease")
     }
 
     /// Reserves another timeline. Returns `false` if this node does not hold the lease, or if
@@ -164,8 +167,8 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// Fails if the store does not answer or refuses.
-    pub async fn claim(&self, claim: Claim) -> anyhow::Result<bool> {
-        self.ask(|answer| Order::Claim(claim, answer)).await?.context("claiming a timeline")
+    pub async fn claim(&self, claim: TimelineClaim) -> anyhow::Result<bool> {
+        self.ask(|answer| LeaseCommand::Claim(claim, answer)).await?.context("claiming a timeline")
     }
 
     /// Takes back a leader key that names this node under an old lease. Returns `false` if it names
@@ -174,7 +177,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer, or if the fencer does not confirm the new deadline.
     pub async fn adopt(&self) -> anyhow::Result<bool> {
-        self.ask(Order::Adopt).await?.context("taking the leader key back")
+        self.ask(LeaseCommand::Adopt).await?.context("taking the leader key back")
     }
 
     /// Proves with a transaction in the store that this node holds the lease now.
@@ -182,7 +185,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if it does not hold the lease, or if the store does not answer.
     pub async fn prove(&self) -> anyhow::Result<Epoch> {
-        self.ask(Order::Prove).await?.context("proving the leader lease")
+        self.ask(LeaseCommand::Prove).await?.context("proving the leader lease")
     }
 
     /// Releases the lease and writes a last status. Returns `false` if this node did not hold the
@@ -190,8 +193,8 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// Fails if the store does not answer or refuses.
-    pub async fn release(&self, status: Option<Status>) -> anyhow::Result<bool> {
-        self.ask(|answer| Order::Release(status, answer)).await?.context("releasing the leader lease")
+    pub async fn release(&self, status: Option<StatusRecord>) -> anyhow::Result<bool> {
+        self.ask(|answer| LeaseCommand::Release(status, answer)).await?.context("releasing the leader lease")
     }
 
     /// Waits until a fencer runs, at most for `patience`. Without a fencer this node does not lead.
@@ -207,7 +210,7 @@ impl LeaseHandle {
 
     /// Extends both deadlines of this epoch, because enough members allowed it (failsafe mode). `sent`
     /// is the time of the request to them. Returns `false` if this node no longer leads.
-    pub fn go_on(&self, epoch: Epoch, sent: Moment, granted: Authority) -> bool {
+    pub fn go_on(&self, epoch: Epoch, sent: Moment, granted: WriteAuthority) -> bool {
         let mut leads = false;
         let Some(publish) = self.publish.upgrade() else { return false };
         publish.send_if_modified(|state| {
@@ -228,10 +231,13 @@ impl LeaseHandle {
     /// Changes the `ttl` of the lease. Opens a new session and moves the leader key to it.
     pub async fn set_ttl(&self, ttl: Duration) {
         // If the thread has ended, the next request fails.
-        let _ = self.orders.send(Order::Ttl(ttl)).await;
+        let _ = self.orders.send(LeaseCommand::Ttl(ttl)).await;
     }
 
-    async fn ask<T>(&self, order: impl FnOnce(oneshot::Sender<T>) -> Order) -> Result<T, LeaseThreadEnded> {
+    async fn ask<T>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<T>) -> LeaseCommand,
+    ) -> Result<T, LeaseThreadEnded> {
         let (answer, reply) = oneshot::channel();
         self.orders.send(order(answer)).await.map_err(|_| LeaseThreadEnded)?;
         reply.await.map_err(|_| LeaseThreadEnded)

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use coordinator::HeldLease;
 use dcs::{
-    Acquire, Adopt, Claim, Dcs, Epoch, Leadership, Moment, RenewError, Session, Status, StoreError, authority,
+    AcquireResult, AdoptResult, Dcs, Epoch, Leadership, Moment, RenewError, StatusRecord, StoreError,
+    StoreSession, TimelineClaim, authority,
 };
 use tokio::sync::{mpsc, watch};
 
 use crate::lease::fencer::Unguarded;
-use crate::lease::{AdoptError, Flags, LeaseState, Order, Terms, chain};
+use crate::lease::{AdoptError, LeaseCommand, LeaseFlags, LeaseSettings, LeaseState, chain};
 use crate::os::timer::SuspendTimer;
 
 #[cfg(test)]
@@ -22,7 +23,7 @@ const AGAIN: Duration = Duration::from_millis(200);
 
 /// State of the leader key after this node lost it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Key {
+pub(super) enum LostKeyState {
     /// Probably no node holds the key.
     Gone,
     /// Another node holds the key, or may hold it.
@@ -31,11 +32,11 @@ pub(super) enum Key {
 
 /// The task of the lease thread that talks to the store.
 pub struct Renewer {
-    pub(super) terms: Terms,
+    pub(super) terms: LeaseSettings,
     pub(super) dcs: Option<Dcs>,
     pub(super) leadership: Option<Leadership>,
     pub(super) publish: Arc<watch::Sender<LeaseState>>,
-    flags: Arc<Flags>,
+    flags: Arc<LeaseFlags>,
     /// Time of the next renewal.
     pub(super) due: Moment,
     /// Number of failed renewals in a row. Only the first is logged as a warning.
@@ -54,9 +55,9 @@ pub struct Renewer {
 impl Renewer {
     /// Creates the task without a lease.
     pub fn new(
-        terms: Terms,
+        terms: LeaseSettings,
         publish: Arc<watch::Sender<LeaseState>>,
-        flags: Arc<Flags>,
+        flags: Arc<LeaseFlags>,
         grace: watch::Sender<Duration>,
     ) -> Self {
         Self {
@@ -75,7 +76,7 @@ impl Renewer {
     }
 
     /// Renews the lease and handles requests until the main loop has ended.
-    pub async fn run(mut self, mut inbox: mpsc::Receiver<Order>) {
+    pub async fn run(mut self, mut inbox: mpsc::Receiver<LeaseCommand>) {
         let alarm = SuspendTimer::new();
         loop {
             tokio::select! {
@@ -105,7 +106,7 @@ impl Renewer {
             // The lease was not renewed in time, so let it expire. If answers were lost but
             // renewals arrived, no other node could ever take it (F57). If the key still names this
             // node later, it is taken back.
-            self.lost("it could not be renewed in time", Key::Gone);
+            self.lost("it could not be renewed in time", LostKeyState::Gone);
         }
         if self.moving
             && let Some(ttl) = self.wanted
@@ -134,11 +135,11 @@ impl Renewer {
                     self.set_ttl(ttl).await;
                 }
             }
-            Err(RenewError::LeaseGone) => self.lost("its session has ended in the store", Key::Gone),
+            Err(RenewError::LeaseGone) => self.lost("its session has ended in the store", LostKeyState::Gone),
             Err(RenewError::Lost { holder: Some(holder) }) => {
-                self.lost(&format!("{holder} holds it"), Key::Taken);
+                self.lost(&format!("{holder} holds it"), LostKeyState::Taken);
             }
-            Err(RenewError::Lost { holder: None }) => self.lost("the leader key is gone", Key::Gone),
+            Err(RenewError::Lost { holder: None }) => self.lost("the leader key is gone", LostKeyState::Gone),
             Err(RenewError::Store(error)) => {
                 self.failures += 1;
                 // Try again soon, because the lease may still be valid and only the connection
@@ -151,7 +152,7 @@ impl Renewer {
         }
     }
 
-    async fn renew_under(&mut self, session: &Session) -> Result<(), RenewError> {
+    async fn renew_under(&mut self, session: &StoreSession) -> Result<(), RenewError> {
         let Some(dcs) = &self.dcs else { return Ok(()) };
         let hangs = !self.flags.alive(self.terms.ttl);
         if hangs {
@@ -179,7 +180,7 @@ impl Renewer {
     }
 
     /// Returns the session. Opens a new one if there is none.
-    pub(super) async fn session(&mut self) -> Result<Session, StoreError> {
+    pub(super) async fn session(&mut self) -> Result<StoreSession, StoreError> {
         if let Some(session) = self.publish.borrow().session.clone() {
             return Ok(session);
         }
@@ -216,7 +217,7 @@ impl Renewer {
 
     /// Notes that the lease is lost, so the node must step down now. In failsafe mode it may keep
     /// its deadline if no other node has the key. The hard deadline does not change.
-    pub(super) fn lost(&mut self, why: &str, key: Key) {
+    pub(super) fn lost(&mut self, why: &str, key: LostKeyState) {
         if self.leadership.take().is_some() {
             tracing::warn!("the leader lease is lost: {why}");
         }
@@ -224,7 +225,7 @@ impl Renewer {
         let now = Moment::now();
         self.publish.send_modify(|state| {
             state.session = None;
-            let leave = state.leave.filter(|_| key == Key::Gone);
+            let leave = state.leave.filter(|_| key == LostKeyState::Gone);
             if let Some(held) = &mut state.held {
                 let leave = leave.filter(|(epoch, _)| *epoch == held.epoch).map(|(_, soft)| soft);
                 held.soft = held.soft.min(leave.map_or(now, |soft| soft.max(now)));
@@ -235,44 +236,44 @@ impl Renewer {
         self.due = if self.failures > 1 { now + Duration::from_millis(200) } else { now };
     }
 
-    async fn obey(&mut self, order: Order) {
+    async fn obey(&mut self, order: LeaseCommand) {
         match order {
-            Order::Acquire(claim, answer) => {
+            LeaseCommand::Acquire(claim, answer) => {
                 let outcome = self.acquire(claim).await;
                 let _ = answer.send(outcome);
             }
-            Order::Claim(claim, answer) => {
+            LeaseCommand::Claim(claim, answer) => {
                 let outcome = match (&self.dcs, &self.leadership) {
                     (Some(dcs), Some(leadership)) => dcs.claim(leadership, claim).await,
                     _ => Ok(false),
                 };
                 let _ = answer.send(outcome);
             }
-            Order::Adopt(answer) => {
+            LeaseCommand::Adopt(answer) => {
                 let outcome = self.adopt().await;
                 let _ = answer.send(outcome);
             }
-            Order::Prove(answer) => {
+            LeaseCommand::Prove(answer) => {
                 let outcome = self.prove().await;
                 let _ = answer.send(outcome);
             }
-            Order::Release(status, answer) => {
+            LeaseCommand::Release(status, answer) => {
                 let outcome = self.release(status).await;
                 let _ = answer.send(outcome);
             }
-            Order::Ttl(ttl) => self.set_ttl(ttl).await,
+            LeaseCommand::Ttl(ttl) => self.set_ttl(ttl).await,
         }
     }
 
-    async fn acquire(&mut self, claim: Claim) -> Result<bool, StoreError> {
+    async fn acquire(&mut self, claim: TimelineClaim) -> Result<bool, StoreError> {
         let session = self.session().await?;
         let Some(dcs) = &self.dcs else { return Ok(false) };
         match dcs.acquire(&self.terms.me, &session, claim).await {
-            Ok(Acquire::Won(leadership, sent)) => {
+            Ok(AcquireResult::Won(leadership, sent)) => {
                 self.take(leadership, &session, sent);
                 Ok(true)
             }
-            Ok(Acquire::HeldBy(_) | Acquire::Late) => Ok(false),
+            Ok(AcquireResult::HeldBy(_) | AcquireResult::Late) => Ok(false),
             Err(error) => self.failed(error),
         }
     }
@@ -282,11 +283,11 @@ impl Renewer {
         self.bound(session.ttl()).await?;
         let Some(dcs) = &self.dcs else { return Ok(false) };
         match dcs.adopt(&self.terms.me, &session).await {
-            Ok(Adopt::Won(leadership, sent)) => {
+            Ok(AdoptResult::Won(leadership, sent)) => {
                 self.take(leadership, &session, sent);
                 Ok(true)
             }
-            Ok(Adopt::HeldBy(_) | Adopt::Vacant) => Ok(false),
+            Ok(AdoptResult::HeldBy(_) | AdoptResult::Vacant) => Ok(false),
             Err(error) => Ok(self.failed(error)?),
         }
     }
@@ -306,12 +307,12 @@ impl Renewer {
 
     pub(super) fn failed(&mut self, error: StoreError) -> Result<bool, StoreError> {
         if matches!(error, StoreError::LeaseGone) {
-            self.lost("its session has ended in the store", Key::Gone);
+            self.lost("its session has ended in the store", LostKeyState::Gone);
         }
         Err(error)
     }
 
-    pub(super) fn take(&mut self, leadership: Leadership, session: &Session, sent: Moment) {
+    pub(super) fn take(&mut self, leadership: Leadership, session: &StoreSession, sent: Moment) {
         // A deadline from failsafe mode is only valid in its own epoch.
         self.publish.send_if_modified(|state| state.leave.take().is_some());
         self.leadership = Some(leadership);
@@ -331,14 +332,14 @@ impl Renewer {
             Ok(_) => Ok(leadership.epoch()),
             Err(error) => {
                 if matches!(error, RenewError::Lost { .. }) {
-                    self.lost("another one wrote the leader key", Key::Taken);
+                    self.lost("another one wrote the leader key", LostKeyState::Taken);
                 }
                 Err(error)
             }
         }
     }
 
-    async fn release(&mut self, status: Option<Status>) -> Result<bool, StoreError> {
+    async fn release(&mut self, status: Option<StatusRecord>) -> Result<bool, StoreError> {
         let (Some(dcs), Some(leadership)) = (&self.dcs, self.leadership.take()) else { return Ok(false) };
         let epoch = leadership.epoch();
         // Step down now, even if the request fails.
@@ -365,7 +366,7 @@ impl Renewer {
         if self.leadership.is_some() {
             match self.adopt().await {
                 Ok(true) => {}
-                Ok(false) => self.lost("another one holds it", Key::Taken),
+                Ok(false) => self.lost("another one holds it", LostKeyState::Taken),
                 Err(error) => {
                     if !self.moving {
                         tracing::warn!(error = %chain(&error), "the new ttl is not in force yet; trying again");

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use api::wall_clock;
-use config::{Log, LogFormat, LogType};
+use config::{LogConfig, LogFormat, LogType};
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 use serde_json::Value;
@@ -15,16 +15,16 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::log::CRITICAL;
 
 /// Formats log lines as the configuration says.
-pub struct Line(pub Log);
+pub struct LineFormatter(pub LogConfig);
 
 /// One event with the fields for its format.
-struct Words<'a> {
+struct LogFields<'a> {
     metadata: &'a Metadata<'static>,
     message: String,
     time: String,
 }
 
-impl<S, N> FormatEvent<S, N> for Line
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -41,7 +41,7 @@ where
         let time =
             time.and_then(|date| strtime::format(date, &now.to_zoned_datetime(TimeZone::system())).ok());
         let time = time.unwrap_or_else(|| wall_clock::comma(now));
-        let words = Words { metadata: event.metadata(), message, time };
+        let words = LogFields { metadata: event.metadata(), message, time };
         match (log.kind, &log.format) {
             (LogType::Plain, LogFormat::Template(template)) => writeln!(to, "{}", words.fill(template)),
             // A list of fields is meant for JSON. In plain text, spaces separate the fields.
@@ -63,7 +63,7 @@ where
     }
 }
 
-impl Words<'_> {
+impl LogFields<'_> {
     /// A field of Python's log records. Unknown fields are empty.
     fn text(&self, field: &str) -> String {
         match self.value(field) {
@@ -146,9 +146,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct CapturedLines(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Kept {
+    impl io::Write for CapturedLines {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -169,10 +169,10 @@ mod tests {
         let path = dir.path().join("n1.yml");
         std::fs::write(&path, file).unwrap();
         let log = config::load(Some(&path), std::iter::empty()).unwrap().node.log;
-        let kept = Kept::default();
+        let kept = CapturedLines::default();
         let writer = kept.clone();
         let layer = layer::layer()
-            .event_format(Line(log.clone()))
+            .event_format(LineFormatter(log.clone()))
             .with_ansi(false)
             .with_writer(move || writer.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {

@@ -17,7 +17,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use config::{Level, Log};
+use config::{LogConfig, LogLevel};
 use dcs::Moment;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -26,7 +26,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
 
-use crate::log::line::Line;
+use crate::log::line::LineFormatter;
 
 /// Target for errors that Patroni logs as CRITICAL.
 pub const CRITICAL: &str = "critical";
@@ -35,19 +35,19 @@ pub const CRITICAL: &str = "critical";
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Logs from this level on, after a reload of the configuration.
-pub fn change_level(level: Level) {
+pub fn change_level(level: LogLevel) {
     if let Some(running) = FILTER.get() {
         // It can fail only if there is no log any more.
         let _ = running.reload(from_level(level));
     }
 }
 
-fn from_level(level: Level) -> Targets {
+fn from_level(level: LogLevel) -> Targets {
     let level = match level {
-        Level::Debug => LevelFilter::DEBUG,
-        Level::Info => LevelFilter::INFO,
-        Level::Warning => LevelFilter::WARN,
-        Level::Error => LevelFilter::ERROR,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Warning => LevelFilter::WARN,
+        LogLevel::Error => LevelFilter::ERROR,
     };
     // At level `debug`, these libraries log every connection.
     let quiet = ["h2", "hyper", "rustls", "tower", "tokio_postgres"].map(|name| (name, LevelFilter::WARN));
@@ -58,14 +58,14 @@ fn from_level(level: Level) -> Targets {
 ///
 /// # Errors
 /// If the log file cannot be opened.
-pub fn start(log: &Log) -> anyhow::Result<Finish> {
+pub fn start(log: &LogConfig) -> anyhow::Result<LogFlush> {
     let (filter, running) = reload::Layer::new(from_level(log.level));
     let (lines, finished) = match &log.dir {
-        Some(dir) => writer(Rotated::open(dir.join("patroni.log"), log)?)?,
+        Some(dir) => writer(RotatingFile::open(dir.join("patroni.log"), log)?)?,
         None => writer(io::stderr())?,
     };
-    let sink = Sink(lines);
-    let lines = layer::layer().event_format(Line(log.clone())).with_writer(sink);
+    let sink = LogSink(lines);
+    let lines = layer::layer().event_format(LineFormatter(log.clone())).with_writer(sink);
     tracing_subscriber::registry().with(filter).with(lines).init();
     let _ = FILTER.set(running);
     Ok(finished)
@@ -78,21 +78,21 @@ const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Sends lines to the writing thread.
 #[derive(Clone)]
-struct Sink(Arc<Lines>);
+struct LogSink(Arc<LogQueue>);
 
-struct Lines {
+struct LogQueue {
     queue: SyncSender<Vec<u8>>,
     /// Number of dropped lines.
     lost: AtomicU64,
 }
 
 /// Waits for the last log lines when the daemon ends.
-pub struct Finish {
-    lines: Arc<Lines>,
+pub struct LogFlush {
+    lines: Arc<LogQueue>,
     written: Receiver<()>,
 }
 
-impl Finish {
+impl LogFlush {
     /// Waits until all lines are written, at most [`FAREWELL`].
     pub fn flush(self) {
         // An empty line marks the end. If the queue is full, do not wait.
@@ -102,10 +102,10 @@ impl Finish {
     }
 }
 
-fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<Lines>, Finish)> {
+fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<LogQueue>, LogFlush)> {
     let (queue, waiting) = sync_channel::<Vec<u8>>(WAITING);
     let (tell, written) = sync_channel(1);
-    let lines = Arc::new(Lines { queue, lost: AtomicU64::new(0) });
+    let lines = Arc::new(LogQueue { queue, lost: AtomicU64::new(0) });
     let counted = Arc::downgrade(&lines);
     std::thread::Builder::new().name("log".into()).stack_size(128 << 10).spawn(move || {
         for line in waiting {
@@ -121,10 +121,10 @@ fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<Lines>, Fi
             }
         }
     })?;
-    Ok((Arc::clone(&lines), Finish { lines, written }))
+    Ok((Arc::clone(&lines), LogFlush { lines, written }))
 }
 
-impl<'a> MakeWriter<'a> for Sink {
+impl<'a> MakeWriter<'a> for LogSink {
     type Writer = Self;
 
     fn make_writer(&'a self) -> Self {
@@ -132,7 +132,7 @@ impl<'a> MakeWriter<'a> for Sink {
     }
 }
 
-impl Write for Sink {
+impl Write for LogSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.queue.try_send(bytes.to_vec()).is_err() {
             self.0.lost.fetch_add(1, Ordering::Relaxed);
@@ -184,7 +184,7 @@ impl RateLimit {
 }
 
 /// The log file with its rotation settings.
-pub struct Rotated {
+pub struct RotatingFile {
     path: PathBuf,
     file: File,
     size: u64,
@@ -193,12 +193,12 @@ pub struct Rotated {
     mode: Option<u32>,
 }
 
-impl Rotated {
+impl RotatingFile {
     /// Opens the file for appending.
     ///
     /// # Errors
     /// If it cannot be opened.
-    pub fn open(path: PathBuf, log: &Log) -> anyhow::Result<Self> {
+    pub fn open(path: PathBuf, log: &LogConfig) -> anyhow::Result<Self> {
         let file = append(&path, log.mode)
             .map_err(|error| anyhow::anyhow!("log.dir: {} cannot be opened: {error}", path.display()))?;
         let size = file.metadata().map(|meta| meta.len()).unwrap_or_default();
@@ -224,7 +224,7 @@ impl Rotated {
     }
 }
 
-impl Write for Rotated {
+impl Write for RotatingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.limit > 0 && self.size + bytes.len() as u64 > self.limit && self.size > 0 {
             self.rotate()?;
@@ -253,10 +253,10 @@ mod tests {
 
     /// F36: if the reader of the pipe hangs, the daemon continues.
     #[test]
-    fn a_log_that_nobody_takes_holds_nobody_up() {
+    fn an_unread_log_does_not_block_the_daemon() {
         let (reader, pipe) = io::pipe().unwrap();
         let (lines, finish) = writer(pipe).unwrap();
-        let mut sink = Sink(Arc::clone(&lines));
+        let mut sink = LogSink(Arc::clone(&lines));
         // The writer reports lost lines and counts anew, until the pipe is full.
         let is_lost = (0..2 * WAITING).fold(false, |is_lost, _| {
             sink.write_all(&[b'x'; 1000]).unwrap();
@@ -271,7 +271,7 @@ mod tests {
     fn everything_said_is_written_before_the_end() {
         let (mut reader, pipe) = io::pipe().unwrap();
         let (lines, finish) = writer(pipe).unwrap();
-        Sink(Arc::clone(&lines)).write_all(b"last words\n").unwrap();
+        LogSink(Arc::clone(&lines)).write_all(b"last words\n").unwrap();
         finish.flush();
         let mut read = [0; 11];
         io::Read::read_exact(&mut reader, &mut read).unwrap();
@@ -284,7 +284,7 @@ mod rate_limit_tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_in_a_while() {
+    fn repeated_messages_are_rate_limited() {
         let mut said = RateLimit::default();
         let at = |seconds| Moment::default() + Duration::from_secs(seconds);
         assert!(said.news("step", "a", at(100)));
@@ -316,7 +316,7 @@ mod rotated_tests {
         let file = dir.path().join("n1.yml");
         std::fs::write(&file, yaml).unwrap();
         let log = config::load(Some(&file), std::iter::empty()).unwrap().node.log;
-        let mut rotated = Rotated::open(path.clone(), &log).unwrap();
+        let mut rotated = RotatingFile::open(path.clone(), &log).unwrap();
         for line in ["one one\n", "two two\n", "three\n", "four\n"] {
             rotated.write_all(line.as_bytes()).unwrap();
         }

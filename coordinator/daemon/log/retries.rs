@@ -35,11 +35,11 @@ pub const STORE: &str = "reach the store";
 
 /// The failures in a row of each kind of work. Clones are the same list.
 #[derive(Debug, Clone, Default)]
-pub struct Retries(Arc<Mutex<BTreeMap<String, Failing>>>);
+pub struct Retries(Arc<Mutex<BTreeMap<String, FailingWork>>>);
 
 /// One kind of failing work.
 #[derive(Debug)]
-struct Failing {
+struct FailingWork {
     since: Moment,
     last: Moment,
     /// The longest time between two failures.
@@ -50,7 +50,7 @@ struct Failing {
     way_out: String,
 }
 
-impl Failing {
+impl FailingWork {
     /// Returns true if the work was not tried again for so long that it was given up.
     fn is_over(&self, now: Moment) -> bool {
         let patience = match self.tries {
@@ -65,12 +65,17 @@ impl Failing {
 impl Retries {
     /// Notes a failed try. `what` completes "has tried to …".
     pub fn failed(&self, what: impl Into<String>, cause: &impl Display, way_out: &str) {
-        self.fails_anew(what, cause, way_out);
+        self.failed_with_new_cause(what, cause, way_out);
     }
 
     /// Notes a failed try like [`Retries::failed`]. Returns true if the cause is new, so that it can
     /// be logged once.
-    pub fn fails_anew(&self, what: impl Into<String>, cause: &impl Display, way_out: &str) -> bool {
+    pub fn failed_with_new_cause(
+        &self,
+        what: impl Into<String>,
+        cause: &impl Display,
+        way_out: &str,
+    ) -> bool {
         self.note(what.into(), &cause.to_string(), way_out, 1, Moment::now())
     }
 
@@ -93,7 +98,7 @@ impl Retries {
         let cause = gist(cause);
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
-        let known = list.entry(what).or_insert_with(|| Failing {
+        let known = list.entry(what).or_insert_with(|| FailingWork {
             since: now,
             last: now,
             interval: Duration::ZERO,
@@ -117,7 +122,7 @@ impl Retries {
     pub fn told(&self, now: Moment) -> Vec<Retrying> {
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
-        let is_told = |failing: &Failing| failing.tries != 1 && now.since(failing.since) >= TOLD;
+        let is_told = |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= TOLD;
         let mut told: Vec<(Moment, Retrying)> = list
             .iter()
             .filter(|(_, failing)| is_told(failing))
@@ -141,7 +146,7 @@ impl Retries {
         self.list().contains_key(what)
     }
 
-    fn list(&self) -> MutexGuard<'_, BTreeMap<String, Failing>> {
+    fn list(&self) -> MutexGuard<'_, BTreeMap<String, FailingWork>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

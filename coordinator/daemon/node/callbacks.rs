@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use api::status::{NodeStatus, PostgresState, Role};
-use coordinator::{Intent, Process, StopMode, Task};
+use api::status::{NodeStatus, PostgresRole, PostgresState};
+use coordinator::{ProcessState, StopIntent, StopMode, Task};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -24,7 +24,7 @@ const SETTLE: Duration = Duration::from_millis(200);
 
 /// Events that call a callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
+pub enum CallbackEvent {
     /// Postgres was started and accepts connections.
     Start,
     /// Postgres was stopped and is not restarted at once.
@@ -37,7 +37,7 @@ pub enum Event {
     RoleChange,
 }
 
-impl Event {
+impl CallbackEvent {
     /// Name of the event in the configuration. It is also the first argument of the program.
     fn name(self) -> &'static str {
         match self {
@@ -52,7 +52,7 @@ impl Event {
 
 /// The last state of the server that callbacks were told.
 #[derive(Debug, Default)]
-struct Told {
+struct CallbackState {
     /// The role in which the server last ran.
     role: Option<&'static str>,
     /// The server runs.
@@ -61,22 +61,27 @@ struct Told {
     restarting: bool,
 }
 
-impl Told {
+impl CallbackState {
     /// Returns the event for the new state of the server. `role` is `None` if it does not answer.
-    fn look(&mut self, role: Option<Role>, process: Process, job: Option<&Task>) -> Option<Event> {
+    fn look(
+        &mut self,
+        role: Option<PostgresRole>,
+        process: ProcessState,
+        job: Option<&Task>,
+    ) -> Option<CallbackEvent> {
         self.restarting |= matches!(job, Some(Task::Restart { .. }));
         let Some(role) = role.and_then(word) else {
             // A server that only does not answer still runs.
-            self.up &= process == Process::Postmaster || self.restarting;
+            self.up &= process == ProcessState::Postmaster || self.restarting;
             return None;
         };
         let before = self.role.replace(role);
         let restarted = job.is_none() && std::mem::take(&mut self.restarting);
         let came = !std::mem::replace(&mut self.up, true);
         match before {
-            Some(before) if before != role => Some(Event::RoleChange),
-            _ if restarted => Some(Event::Restart),
-            _ if came => Some(Event::Start),
+            Some(before) if before != role => Some(CallbackEvent::RoleChange),
+            _ if restarted => Some(CallbackEvent::Restart),
+            _ if came => Some(CallbackEvent::Start),
             _ => None,
         }
     }
@@ -94,13 +99,13 @@ impl Told {
 
     /// Reports a crashed primary as `demoted` as soon as this node is not the leader. A program
     /// that moves its IP address cannot wait until the server runs again.
-    fn given_up(&mut self, process: Process, leads: bool) -> Option<Event> {
-        let ended = !self.up && !self.restarting && process == Process::Gone;
+    fn given_up(&mut self, process: ProcessState, leads: bool) -> Option<CallbackEvent> {
+        let ended = !self.up && !self.restarting && process == ProcessState::Gone;
         if !ended || leads || self.role != Some(PRIMARY) {
             return None;
         }
         self.role = Some(DEMOTED);
-        Some(Event::RoleChange)
+        Some(CallbackEvent::RoleChange)
     }
 }
 
@@ -108,11 +113,11 @@ const PRIMARY: &str = "primary";
 const DEMOTED: &str = "demoted";
 
 /// The role of a running server, as callbacks get it.
-fn word(role: Role) -> Option<&'static str> {
+fn word(role: PostgresRole) -> Option<&'static str> {
     match role {
-        Role::Primary | Role::Promoted => Some(PRIMARY),
-        Role::Replica => Some("replica"),
-        Role::StandbyLeader => Some("standby_leader"),
+        PostgresRole::Primary | PostgresRole::Promoted => Some(PRIMARY),
+        PostgresRole::Replica => Some("replica"),
+        PostgresRole::StandbyLeader => Some("standby_leader"),
         _ => None,
     }
 }
@@ -120,9 +125,9 @@ fn word(role: Role) -> Option<&'static str> {
 /// Calls the callbacks and keeps their running programs.
 #[derive(Debug, Default)]
 pub struct Callbacks {
-    told: Told,
-    running: Option<Running>,
-    reloading: Option<Running>,
+    told: CallbackState,
+    running: Option<RunningCallback>,
+    reloading: Option<RunningCallback>,
     retries: Retries,
 }
 
@@ -134,14 +139,20 @@ impl Callbacks {
 
     /// Calls the callback for a change of the server. `role` is `None` if the server does not
     /// answer.
-    pub fn notice(&mut self, of: &Of<'_>, role: Option<Role>, process: Process, job: Option<&Task>) {
+    pub fn notice(
+        &mut self,
+        of: &CallbackSettings<'_>,
+        role: Option<PostgresRole>,
+        process: ProcessState,
+        job: Option<&Task>,
+    ) {
         if let Some(event) = self.told.look(role, process, job) {
             self.call(of, event);
         }
     }
 
     /// Reports that a crashed primary is `demoted`. Returns true if a callback was due.
-    pub fn lost(&mut self, of: &Of<'_>, process: Process, leads: bool) -> bool {
+    pub fn lost(&mut self, of: &CallbackSettings<'_>, process: ProcessState, leads: bool) -> bool {
         let event = self.told.given_up(process, leads);
         event.inspect(|event| self.call(of, *event)).is_some()
     }
@@ -154,36 +165,42 @@ impl Callbacks {
     }
 
     /// Reports that the server was stopped. `handed_over` is true after a switchover.
-    pub fn stopped(&mut self, of: &Of<'_>, handed_over: bool) {
+    pub fn stopped(&mut self, of: &CallbackSettings<'_>, handed_over: bool) {
         if let Some(role) = self.told.stopped(handed_over) {
-            of.start(Event::Stop, role, &mut self.running, &self.retries);
+            of.start(CallbackEvent::Stop, role, &mut self.running, &self.retries);
         }
     }
 
     /// Reports that the server reloaded its configuration.
-    pub fn reloaded(&mut self, of: &Of<'_>) {
+    pub fn reloaded(&mut self, of: &CallbackSettings<'_>) {
         if self.told.up {
-            self.call(of, Event::Reload);
+            self.call(of, CallbackEvent::Reload);
         }
     }
 
-    fn call(&mut self, of: &Of<'_>, event: Event) {
+    fn call(&mut self, of: &CallbackSettings<'_>, event: CallbackEvent) {
         let Some(role) = self.told.role else { return };
-        let place = if event == Event::Reload { &mut self.reloading } else { &mut self.running };
+        let place = if event == CallbackEvent::Reload { &mut self.reloading } else { &mut self.running };
         of.start(event, role, place, &self.retries);
     }
 }
 
 /// The settings that callbacks need.
-pub struct Of<'a> {
+pub struct CallbackSettings<'a> {
     /// `postgresql.callbacks`.
     pub commands: &'a BTreeMap<String, String>,
     /// Name of the cluster, the last argument.
     pub scope: &'a str,
 }
 
-impl Of<'_> {
-    fn start(&self, event: Event, role: &str, place: &mut Option<Running>, retries: &Retries) {
+impl CallbackSettings<'_> {
+    fn start(
+        &self,
+        event: CallbackEvent,
+        role: &str,
+        place: &mut Option<RunningCallback>,
+        retries: &Retries,
+    ) {
         let Some(line) = self.commands.get(event.name()) else { return };
         let before = place.take();
         if let Some(before) = before {
@@ -195,7 +212,7 @@ impl Of<'_> {
                 let program = program.args([event.name(), role, self.scope]);
                 Ok(program.start_apart()?)
             })
-            .and_then(|pid| Ok(Running { pid, process: Pidfd::open(pid)? }));
+            .and_then(|pid| Ok(RunningCallback { pid, process: Pidfd::open(pid)? }));
         let what = format!("run {key}");
         match started {
             Ok(running) => {
@@ -212,12 +229,12 @@ impl Of<'_> {
 
 /// A callback program that may still run.
 #[derive(Debug)]
-struct Running {
+struct RunningCallback {
     pid: u32,
     process: Pidfd,
 }
 
-impl Running {
+impl RunningCallback {
     /// Kills the program and its children if it still runs.
     fn end(self) {
         let Ok(handle) = self.process.handle() else { return };
@@ -250,7 +267,7 @@ impl Node {
         }
     }
 
-    fn notice(&mut self, role: Option<Role>, leads: bool) -> bool {
+    fn notice(&mut self, role: Option<PostgresRole>, leads: bool) -> bool {
         let job = self.jobs.running().map(|job| job.task);
         let (of, process) = (of(&self.config.settings), self.postgres.instance.process());
         self.callbacks.notice(&of, role, process, job.as_ref());
@@ -262,7 +279,7 @@ impl Node {
         let mode = match (task, &self.decisions.memory.intent) {
             (Task::Stop(mode), _) => *mode,
             // A switchover whose shutdown was too slow and was ended by a kill.
-            (Task::KillRemnants, Some(Intent::HandOver { .. })) => StopMode::Handover,
+            (Task::KillRemnants, Some(StopIntent::HandOver { .. })) => StopMode::Handover,
             _ => return,
         };
         let handed_over = mode == StopMode::Handover && self.requests.shutdown.is_none();
@@ -275,15 +292,15 @@ impl Node {
     }
 }
 
-fn of(settings: &Settings) -> Of<'_> {
-    Of { commands: &settings.postgres.callbacks, scope: &settings.node.scope }
+fn of(settings: &Settings) -> CallbackSettings<'_> {
+    CallbackSettings { commands: &settings.postgres.callbacks, scope: &settings.node.scope }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PM: Process = Process::Postmaster;
+    const PM: ProcessState = ProcessState::Postmaster;
 
     fn restart() -> Task {
         Task::Restart { request: None, standby: None, timeout: None, closed: false }
@@ -291,27 +308,27 @@ mod tests {
 
     #[test]
     fn a_start_a_silence_and_a_crash() {
-        let mut told = Told::default();
-        assert_eq!(told.look(None, Process::Gone, None), None);
-        assert_eq!(told.look(Some(Role::Replica), PM, None), Some(Event::Start));
-        assert_eq!(told.look(Some(Role::Replica), PM, None), None);
+        let mut told = CallbackState::default();
+        assert_eq!(told.look(None, ProcessState::Gone, None), None);
+        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
+        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), None);
         assert_eq!(told.look(None, PM, None), None, "it does not answer");
-        assert_eq!(told.look(Some(Role::Replica), PM, None), None, "and does again");
-        assert_eq!(told.look(None, Process::Gone, None), None);
-        assert_eq!(told.look(Some(Role::Replica), PM, None), Some(Event::Start));
+        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), None, "and does again");
+        assert_eq!(told.look(None, ProcessState::Gone, None), None);
+        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
     }
 
     #[test]
     fn a_switchover_is_told_as_patroni_tells_it() {
-        let mut old = Told::default();
-        assert_eq!(old.look(Some(Role::Primary), PM, None), Some(Event::Start));
+        let mut old = CallbackState::default();
+        assert_eq!(old.look(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Start));
         assert_eq!(old.stopped(true), Some("demoted"));
-        assert_eq!(old.look(None, Process::Gone, None), None);
-        assert_eq!(old.look(Some(Role::Replica), PM, None), Some(Event::RoleChange));
+        assert_eq!(old.look(None, ProcessState::Gone, None), None);
+        assert_eq!(old.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
         assert_eq!(old.role, Some("replica"));
-        let mut new = Told { role: Some("replica"), up: true, restarting: false };
-        assert_eq!(new.look(Some(Role::Promoted), PM, None), Some(Event::RoleChange));
-        assert_eq!(new.look(Some(Role::Primary), PM, None), None);
+        let mut new = CallbackState { role: Some("replica"), up: true, restarting: false };
+        assert_eq!(new.look(Some(PostgresRole::Promoted), PM, None), Some(CallbackEvent::RoleChange));
+        assert_eq!(new.look(Some(PostgresRole::Primary), PM, None), None);
         assert_eq!(
             new.stopped(false),
             Some("primary"),
@@ -321,27 +338,27 @@ mod tests {
 
     #[test]
     fn a_crashed_primary_is_demoted_with_the_end_of_its_lease() {
-        let primary = || Told { role: Some("primary"), up: true, restarting: false };
+        let primary = || CallbackState { role: Some("primary"), up: true, restarting: false };
         let mut told = primary();
         assert_eq!(told.given_up(PM, false), None, "it runs");
-        assert_eq!(told.look(None, Process::Gone, None), None);
-        assert_eq!(told.given_up(Process::Gone, true), None, "it may be started where it was");
-        assert_eq!(told.given_up(Process::Gone, false), Some(Event::RoleChange));
-        assert_eq!((told.role, told.given_up(Process::Gone, false)), (Some("demoted"), None));
-        assert_eq!(told.look(Some(Role::Replica), PM, None), Some(Event::RoleChange));
+        assert_eq!(told.look(None, ProcessState::Gone, None), None);
+        assert_eq!(told.given_up(ProcessState::Gone, true), None, "it may be started where it was");
+        assert_eq!(told.given_up(ProcessState::Gone, false), Some(CallbackEvent::RoleChange));
+        assert_eq!((told.role, told.given_up(ProcessState::Gone, false)), (Some("demoted"), None));
+        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
         let mut told = primary();
         assert_eq!(told.stopped(false), Some("primary"));
-        assert_eq!(told.given_up(Process::Gone, false), None, "its stop was told");
+        assert_eq!(told.given_up(ProcessState::Gone, false), None, "its stop was told");
     }
 
     #[test]
     fn a_restart_is_one_event() {
-        let mut told = Told { role: Some("primary"), up: true, restarting: false };
+        let mut told = CallbackState { role: Some("primary"), up: true, restarting: false };
         let job = restart();
         assert_eq!(told.look(None, PM, Some(&job)), None);
-        assert_eq!(told.look(None, Process::Gone, Some(&job)), None);
-        assert_eq!(told.look(Some(Role::Primary), PM, None), Some(Event::Restart));
-        assert_eq!(told.look(Some(Role::Primary), PM, None), None);
+        assert_eq!(told.look(None, ProcessState::Gone, Some(&job)), None);
+        assert_eq!(told.look(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Restart));
+        assert_eq!(told.look(Some(PostgresRole::Primary), PM, None), None);
     }
 
     /// P273, P274: checks the arguments. A new callback kills the previous one and its children,
@@ -357,9 +374,9 @@ mod tests {
         let commands =
             ["on_start", "on_role_change", "on_reload"].map(|name| (name.to_owned(), line.clone()));
         let commands = BTreeMap::from(commands);
-        let of = Of { commands: &commands, scope: "batman" };
+        let of = CallbackSettings { commands: &commands, scope: "batman" };
         let mut callbacks = Callbacks::default();
-        callbacks.notice(&of, Some(Role::Replica), PM, None);
+        callbacks.notice(&of, Some(PostgresRole::Replica), PM, None);
         callbacks.reloaded(&of);
         let first = Pidfd::open(callbacks.running.as_ref().unwrap().pid).unwrap();
         let heard = async |lines: usize| {
@@ -373,7 +390,7 @@ mod tests {
         };
         let long = std::time::Duration::from_secs(20);
         tokio::time::timeout(long, heard(2)).await.unwrap();
-        callbacks.notice(&of, Some(Role::Primary), PM, None);
+        callbacks.notice(&of, Some(PostgresRole::Primary), PM, None);
         tokio::time::timeout(long, first.exited()).await.unwrap();
         let text = tokio::time::timeout(long, heard(3)).await.unwrap();
         let mut lines: Vec<&str> = text.lines().collect();

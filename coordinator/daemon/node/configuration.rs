@@ -6,8 +6,8 @@ use std::sync::Arc;
 use dcs::Moment;
 use serde_json::Value;
 
-use crate::postgres::parameters::{Catalog, Waiting};
-use crate::settings::source::Source;
+use crate::postgres::parameters::{ParameterCatalog, PendingParameter};
+use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 
 /// The configuration in force.
@@ -15,7 +15,7 @@ pub struct Configuration {
     /// The merged settings of the node's file and of the cluster.
     pub settings: Arc<Settings>,
     /// Where the node's file is read from.
-    pub source: Source,
+    pub source: ConfigSource,
     /// The cluster settings, as last read from the store.
     pub document: Option<Value>,
     /// The last warnings about the cluster settings.
@@ -25,13 +25,13 @@ pub struct Configuration {
     /// Postgres must reload even if our files did not change.
     pub must_reload: bool,
     /// Parameters that wait for a restart of Postgres.
-    pub pending_restart: BTreeMap<String, Waiting>,
+    pub pending_restart: BTreeMap<String, PendingParameter>,
     /// When these parameters are read again.
     pub pending_check_at: Moment,
     /// When Postgres was last told to reload.
     pub reloaded_at: Moment,
     /// Parameters that the installed server knows.
-    pub catalog: Catalog,
+    pub catalog: ParameterCatalog,
     /// The settings must be checked against the catalog.
     pub unchecked: bool,
     /// When a failed check is tried again.
@@ -42,8 +42,8 @@ impl Configuration {
     /// Starts with these settings. `warnings` were already logged.
     pub fn new(
         settings: Arc<Settings>,
-        source: Source,
-        catalog: Catalog,
+        source: ConfigSource,
+        catalog: ParameterCatalog,
         warnings: Vec<config::Problem>,
     ) -> Self {
         Self {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use api::status::Retrying;
 use config::NodeName;
 use coordinator::{
-    Decision, ElectionMemory, KnownStore, Memory, PossibleLeaders, Progress, Reason, ReplacedSyncRecord,
-    StoreMemory, SyncMemory, Task, joins,
+    Decision, ElectionMemory, KnownStore, MemberProgress, Memory, PossibleLeaders, Reason,
+    ReplacedSyncRecord, StoreMemory, SyncMemory, Task, joins,
 };
 use dcs::{Lsn, Moment};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use crate::log;
 use crate::log::RateLimit;
 use crate::log::retries::{STORE, gist};
 use crate::node::Node;
-use crate::postgres::progress::Doing;
+use crate::postgres::progress::ClonePhase;
 use crate::postgres::status_query::ServerStatus;
 use crate::postgres::{Paths, files, off_loop, start_stop};
 use crate::recorder::Recorder;
@@ -57,7 +57,7 @@ impl Decisions {
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Kept {
+struct MemoryFile {
     /// Name of the cluster. The file is ignored in another cluster.
     #[serde(default)]
     scope: String,
@@ -83,14 +83,14 @@ const READ_AGAIN: Duration = Duration::from_secs(5);
 pub struct SavedMemory {
     file: PathBuf,
     scope: String,
-    kept: Option<Kept>,
+    kept: Option<MemoryFile>,
     /// At most one write at a time, so that a slow disk does not block the loop.
-    writing: JoinSet<(Kept, io::Result<()>)>,
+    writing: JoinSet<(MemoryFile, io::Result<()>)>,
     /// Why the last write failed.
     pub failed: Option<String>,
     /// Why the file of an earlier run cannot be read. It is then not overwritten.
     pub unreadable: Option<String>,
-    reading: JoinSet<io::Result<Option<Kept>>>,
+    reading: JoinSet<io::Result<Option<MemoryFile>>>,
     read_at: Moment,
 }
 
@@ -152,7 +152,7 @@ impl SavedMemory {
 
     /// Returns true if this cluster may have had other members than `me` before.
     pub fn may_have_others(&self, me: &NodeName) -> bool {
-        let others = |kept: &Kept| kept.members.keys().any(|name| name != me);
+        let others = |kept: &MemoryFile| kept.members.keys().any(|name| name != me);
         self.unreadable.is_some() || self.kept.as_ref().is_some_and(others)
     }
 
@@ -205,7 +205,7 @@ impl SavedMemory {
             return;
         }
         let members = members.map(|(name, url)| (name.clone(), url.clone())).collect();
-        let kept = Kept {
+        let kept = MemoryFile {
             scope: self.scope.clone(),
             known: memory.store.known,
             members,
@@ -221,12 +221,12 @@ impl SavedMemory {
 }
 
 /// Reads the file. `None` if there is none, or if it belongs to another cluster.
-fn read_kept(file: &Path, scope: &str) -> io::Result<Option<Kept>> {
+fn read_kept(file: &Path, scope: &str) -> io::Result<Option<MemoryFile>> {
     let text = match std::fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    let kept: Kept = serde_json::from_slice(&text).map_err(io::Error::other)?;
+    let kept: MemoryFile = serde_json::from_slice(&text).map_err(io::Error::other)?;
     Ok(Some(kept).filter(|kept| kept.scope.is_empty() || kept.scope == scope))
 }
 
@@ -247,8 +247,8 @@ impl Node {
             }
             match progress.doing {
                 _ if decision.refuses() => tracing::error!(target: log::CRITICAL, "{line}"),
-                Doing::Nothing if needs_a_person(&decision.because) => tracing::warn!("{line}"),
-                Doing::Nothing => tracing::info!("{line}"),
+                ClonePhase::Nothing if needs_a_person(&decision.because) => tracing::warn!("{line}"),
+                ClonePhase::Nothing => tracing::info!("{line}"),
                 _ => tracing::info!("{line} ({progress})"),
             }
             self.decisions.logged_at = now;
@@ -269,8 +269,8 @@ impl Node {
 /// Returns true if this node has failed to rejoin more than once.
 fn rejoins_in_vain(decision: &Decision) -> bool {
     let back = matches!(decision.because, Reason::Leading | Reason::StandbyLeading | Reason::Following(_));
-    let failed = decision.memory.failure.as_ref().filter(|setback| setback.times > 1);
-    !back && failed.is_some_and(|setback| joins(&setback.task))
+    let failed = decision.memory.failure.as_ref().filter(|last_failure| last_failure.times > 1);
+    !back && failed.is_some_and(|last_failure| joins(&last_failure.task))
 }
 
 /// Returns true if the operator must act, or should look at the node.
@@ -352,18 +352,23 @@ impl Node {
     pub(crate) fn note_progress(&self, decision: &Decision) {
         let way_out = decision.memory.failure.as_ref().map_or(
             "matriarchctl why shows what each member waits for; start the members that are down",
-            |setback| way_out(&setback.task),
+            |last_failure| way_out(&last_failure.task),
         );
         match decision.because.progress() {
-            Progress::Done => self.retries.succeeded(ROLE),
-            Progress::Working if decision.memory.failure.is_none() => self.retries.succeeded(ROLE),
-            Progress::Working => {}
-            Progress::Waiting => {
+            MemberProgress::Done => self.retries.succeeded(ROLE),
+            MemberProgress::Working if decision.memory.failure.is_none() => self.retries.succeeded(ROLE),
+            MemberProgress::Working => {}
+            MemberProgress::Waiting => {
                 let because = decision.because.to_string();
-                let failure =
-                    decision.memory.failure.as_ref().filter(|setback| !because.contains(&setback.what));
+                let failure = decision
+                    .memory
+                    .failure
+                    .as_ref()
+                    .filter(|last_failure| !because.contains(&last_failure.what));
                 let cause = match failure {
-                    Some(setback) => format!("{because}; {} failed: {}", setback.task, setback.what),
+                    Some(last_failure) => {
+                        format!("{because}; {} failed: {}", last_failure.task, last_failure.what)
+                    }
                     None => because,
                 };
                 self.retries.state(ROLE, Some(cause), way_out);
@@ -565,7 +570,7 @@ mod log_decision_tests {
     use super::*;
 
     #[test]
-    fn the_gist_of_a_log_is_its_fatal_line() {
+    fn the_summary_of_a_log_is_its_fatal_line() {
         let failure = "Postgres ended while starting. Its log says:\n2026-12-18 02:00:01 UTC [7] LOG:  starting\n\
                        2026-12-18 02:00:02 UTC [7] FATAL:  could not bind\n2026-12-18 02:00:02 UTC [7] LOG:  shut down";
         assert_eq!(gist(failure), "Postgres ended while starting. Its log says: FATAL:  could not bind");

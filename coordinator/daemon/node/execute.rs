@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use api::command::Reply as Answer;
-use coordinator::{Consent, Intent, Reply, SlotChange, Step, Task, Upstream, Wish};
-use dcs::{Lsn, Moment, Status, StoreError};
+use api::command::CommandReply;
+use coordinator::{ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, Task, Upstream};
+use dcs::{Lsn, Moment, StatusRecord, StoreError};
 use serde_json::json;
 
 use crate::jobs::archive::standby_conf;
-use crate::jobs::{Context, Done, JobEffect};
+use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
-use crate::postgres::replication::Followed;
+use crate::postgres::replication::UpstreamChange;
 use crate::postgres::{conninfo, off_loop, replication, slots};
 use crate::settings::source;
 
@@ -192,8 +192,8 @@ impl Node {
     }
 
     /// Collects the state that a job needs.
-    pub(crate) fn context(&self) -> Context {
-        Context {
+    pub(crate) fn context(&self) -> JobContext {
+        JobContext {
             settings: Arc::clone(&self.config.settings),
             lease: self.lease.clone(),
             dcs: self.store.dcs.clone(),
@@ -201,7 +201,7 @@ impl Node {
             postmaster: self.postgres.instance.postmaster(),
             session: self.postgres.instance.session(),
             directory: self.postgres.instance.disk().found().and_then(|found| found.identity),
-            progress: self.jobs.telling(),
+            progress: self.jobs.progress_sender(),
             unpromoted: self.decisions.memory.failed(|task| matches!(task, Task::Promote { .. })).is_some(),
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
@@ -214,7 +214,7 @@ impl Node {
     fn begin(&mut self, task: Task) {
         let refusable = match task {
             Task::Stop(_) => {
-                matches!(self.decisions.memory.intent, Some(Intent::HandOver { revision: Some(_), .. }))
+                matches!(self.decisions.memory.intent, Some(StopIntent::HandOver { revision: Some(_), .. }))
             }
             Task::Restart { request, .. } => request.is_some(),
             _ => false,
@@ -223,7 +223,7 @@ impl Node {
             Task::Restart { request: Some(id), .. } => self.requests.replacement_for(*id),
             _ => None,
         };
-        let context = Context { refusable, replacement, ..self.context() };
+        let context = JobContext { refusable, replacement, ..self.context() };
         self.jobs.begin(task, context);
     }
 
@@ -242,7 +242,7 @@ impl Node {
         let entry = self.requests.reinit_entry(id);
         let context = self.context();
         self.requests.reinit_checks.seek(id, leader, entry, context);
-        self.requests.set_consent(id, Consent::Asked);
+        self.requests.set_consent(id, ReinitCheck::Asked);
     }
 
     /// Releases the leader lease and publishes the last position of this server.
@@ -258,7 +258,7 @@ impl Node {
                     .as_ref()
                     .map(|view| view.status.clone())
                     .unwrap_or_default();
-                Some(Status { optime: Some(position), ..known })
+                Some(StatusRecord { optime: Some(position), ..known })
             }
             None => None,
         };
@@ -291,7 +291,7 @@ impl Node {
             .context("the leader's conn_url cannot be read")?;
         let (target, recorded) =
             (self.config.settings.remote(&host, port), timeline_history::recorded(&view, member));
-        let question = timeline_history::Question { member: member.clone(), epoch, target, recorded };
+        let question = timeline_history::HistoryRequest { member: member.clone(), epoch, target, recorded };
         self.postgres.history_reader.begin(question);
         Ok(())
     }
@@ -312,7 +312,7 @@ impl Node {
         if let Some(called) = &mut self.peers.called {
             called.turned = upstream.is_none().then(Moment::now);
         }
-        if followed == Followed::NeedsRestart {
+        if followed == UpstreamChange::NeedsRestart {
             self.begin(Task::Restart {
                 request: None,
                 standby: Some(upstream.cloned()),
@@ -397,31 +397,33 @@ impl Node {
         Ok(())
     }
 
-    fn answer(&mut self, id: u64, reply: &Reply) {
+    fn answer(&mut self, id: u64, reply: &RequestReply) {
         let Some((request, answer)) = self.requests.remove(id) else { return };
         if self.requests.is_replacement(id) {
             self.postgres.backups.look_for_copy();
         }
-        let unfiltered =
-            matches!(request.wish, Wish::Restart { role: None, below_version: None, if_pending: false, .. });
+        let unfiltered = matches!(
+            request.wish,
+            RequestedAction::Restart { role: None, below_version: None, if_pending: false, .. }
+        );
         let reply = match reply {
-            Reply::ConditionsNotMet if unfiltered => Answer::text(
+            RequestReply::ConditionsNotMet if unfiltered => CommandReply::text(
                 503,
                 "there is no running Postgres to restart: it is started by itself as soon as it may be, and matriarchctl why \
                  says what it waits for",
             ),
-            Reply::ConditionsNotMet => Answer::text(503, "restart conditions are not satisfied"),
-            Reply::Busy => {
+            RequestReply::ConditionsNotMet => CommandReply::text(503, "restart conditions are not satisfied"),
+            RequestReply::Busy => {
                 let task = self.jobs.running().map_or_else(String::new, |job| job.task.to_string());
-                Answer::text(503, format!("{task} already in progress"))
+                CommandReply::text(503, format!("{task} already in progress"))
             }
-            Reply::NoLeader => Answer::text(503, "Cluster has no leader, can not reinitialize"),
-            Reply::IamLeader => Answer::text(503, "I am the leader, can not reinitialize"),
-            Reply::Refused(why) => Answer::text(503, format!("can not reinitialize: {why}")),
-            Reply::Started => Answer::text(200, "reinitialize started"),
-            Reply::Restarted => Answer::text(200, "restarted successfully"),
-            Reply::RestartFailed => Answer::text(503, "restart failed"),
-            Reply::StillStarting => Answer::text(503, "postgres is still starting"),
+            RequestReply::NoLeader => CommandReply::text(503, "Cluster has no leader, can not reinitialize"),
+            RequestReply::IamLeader => CommandReply::text(503, "I am the leader, can not reinitialize"),
+            RequestReply::Refused(why) => CommandReply::text(503, format!("can not reinitialize: {why}")),
+            RequestReply::Started => CommandReply::text(200, "reinitialize started"),
+            RequestReply::Restarted => CommandReply::text(200, "restarted successfully"),
+            RequestReply::RestartFailed => CommandReply::text(503, "restart failed"),
+            RequestReply::StillStarting => CommandReply::text(503, "postgres is still starting"),
         };
         // The client may have closed the connection.
         let _ = answer.send(reply);
@@ -438,7 +440,7 @@ fn does_not_lead(acquired: &anyhow::Result<bool>) -> bool {
 }
 
 /// Updates the node with the result of a job.
-pub fn merge(node: &mut Node, done: &Done) {
+pub fn merge(node: &mut Node, done: &FinishedJob) {
     match &done.result {
         // The checkpoint changed `pg_control`.
         Ok(JobEffect::Same) if done.task == Task::Checkpoint => node.postgres.instance.rewritten(),
@@ -456,7 +458,7 @@ pub fn merge(node: &mut Node, done: &Done) {
         Ok(JobEffect::Stopped) => node.postgres.instance.ended(true),
         Ok(JobEffect::OtherData) => {
             node.postgres.instance.ended(true);
-            node.quarantine_worker.look_soon();
+            node.quarantine_worker.start_round_now();
         }
         // A failed checkpoint does not affect the server.
         Err(_) if done.task == Task::Checkpoint => {}

@@ -24,20 +24,20 @@ const ATTEMPTS: u32 = 4;
 const REMEMBERED: usize = 16;
 
 /// A host and a port.
-type Address = (String, u16);
+type HostAndPort = (String, u16);
 
 /// The leader to which connections are opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
+struct ContactTarget {
     leader: NodeName,
-    rest: Address,
-    postgres: Address,
+    rest: HostAndPort,
+    postgres: HostAndPort,
     failure_timeout: Duration,
 }
 
 /// The connection attempts to the leader, and their result.
 pub struct LeaderContact {
-    target: watch::Sender<Option<Target>>,
+    target: watch::Sender<Option<ContactTarget>>,
     /// When the first attempt began that got no connection.
     silent_since: watch::Receiver<Option<Moment>>,
     /// The WAL position after the silence began, and when it last advanced.
@@ -78,7 +78,7 @@ impl LeaderContact {
 
 impl Node {
     /// Chooses the leader whose host is watched, and returns its silence.
-    pub(crate) fn hear_leader(&mut self, view: Option<&ClusterView>) -> Option<LeaderSilence> {
+    pub(crate) fn leader_silence(&mut self, view: Option<&ClusterView>) -> Option<LeaderSilence> {
         let cluster = &self.config.settings.cluster;
         let look = self.postgres.instance.look().map(|(_, look)| look);
         let standby = look.filter(|look| look.in_recovery);
@@ -109,14 +109,17 @@ impl Node {
 }
 
 /// Returns the addresses of the leader from its member record.
-fn target(view: &ClusterView, leader: NodeName, failure_timeout: Duration) -> Option<Target> {
+fn target(view: &ClusterView, leader: NodeName, failure_timeout: Duration) -> Option<ContactTarget> {
     let member = view.members.get(&leader)?;
     let rest = member.api_url.as_deref().and_then(rest_address)?;
     let postgres = member.conn_url.as_deref().and_then(coordinator::address)?;
-    Some(Target { leader, rest, postgres, failure_timeout })
+    Some(ContactTarget { leader, rest, postgres, failure_timeout })
 }
 
-async fn run(mut wanted: watch::Receiver<Option<Target>>, silent_since: watch::Sender<Option<Moment>>) {
+async fn run(
+    mut wanted: watch::Receiver<Option<ContactTarget>>,
+    silent_since: watch::Sender<Option<Moment>>,
+) {
     loop {
         let target = wanted.borrow_and_update().clone();
         silent_since.send_if_modified(|since| since.take().is_some());
@@ -137,7 +140,7 @@ async fn run(mut wanted: watch::Receiver<Option<Target>>, silent_since: watch::S
 }
 
 /// Opens connections without end, and publishes since when none was accepted.
-async fn watch_leader(target: &Target, silent_since: &watch::Sender<Option<Moment>>) {
+async fn watch_leader(target: &ContactTarget, silent_since: &watch::Sender<Option<Moment>>) {
     let pause = target.failure_timeout / ATTEMPTS;
     let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
@@ -172,7 +175,7 @@ async fn watch_leader(target: &Target, silent_since: &watch::Sender<Option<Momen
 }
 
 /// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
-async fn is_reached(target: &Target) -> bool {
+async fn is_reached(target: &ContactTarget) -> bool {
     let patience = target.failure_timeout * 2;
     let rest = async { timeout(patience, accepts(&target.rest)).await.unwrap_or(false) };
     let postgres = async {
@@ -188,7 +191,7 @@ async fn is_reached(target: &Target) -> bool {
 
 /// True if the port accepts a connection. An error of this host, or of its name service, says
 /// nothing about the leader.
-async fn accepts((host, port): &Address) -> bool {
+async fn accepts((host, port): &HostAndPort) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut,
     };
@@ -230,7 +233,7 @@ mod tests {
         let (mut contact, work) = LeaderContact::new();
         let mut background = JoinSet::new();
         background.spawn(work);
-        contact.target.send_replace(Some(Target { leader, rest, postgres, failure_timeout: TIMEOUT }));
+        contact.target.send_replace(Some(ContactTarget { leader, rest, postgres, failure_timeout: TIMEOUT }));
         let [rest, postgres] = listeners;
         assert!(timeout(TIMEOUT * 3, contact.changed()).await.is_err(), "both ports are open");
         drop(rest);

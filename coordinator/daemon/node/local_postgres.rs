@@ -1,8 +1,8 @@
 //! The local Postgres server, with what the main loop remembers about it.
 
-use api::status::Strangers;
-use coordinator::slots::Problem;
-use coordinator::{LeaderHistory, Process};
+use api::status::ForeignWalSenders;
+use coordinator::slots::SlotProblem;
+use coordinator::{LeaderHistory, ProcessState};
 use dcs::{Lsn, Moment};
 use tokio::task::JoinSet;
 
@@ -10,11 +10,11 @@ use crate::backup::BackupWorker;
 use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
 use crate::lease::chain;
-use crate::node::replication_slots::{LogicalSlots, Reminders};
+use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
 use crate::node::timeline_history::HistoryReader;
-use crate::postgres::controldata::State;
+use crate::postgres::controldata::DbState;
 use crate::postgres::{Paths, controldata, waldump};
 
 /// The local Postgres server.
@@ -34,11 +34,11 @@ pub struct LocalPostgres {
     /// Changes of logical slots in progress.
     pub logical_slots: LogicalSlots,
     /// Slots that need the operator.
-    pub slot_problems: Vec<Problem>,
+    pub slot_problems: Vec<SlotProblem>,
     /// How often Postgres was told to synchronise slots.
-    pub slot_reminders: Reminders,
+    pub slot_reminders: SlotSyncAttempts,
     /// Connections that were ended, because they used a member's name but not its slot.
-    pub foreign_senders: Strangers,
+    pub foreign_senders: ForeignWalSenders,
     /// Notices that files of the data directory were deleted.
     pub deletion_watch: DeletionWatch,
     /// Takeover of a server that was started without matriarch.
@@ -62,8 +62,8 @@ impl LocalPostgres {
             no_wal_since: None,
             logical_slots: LogicalSlots::default(),
             slot_problems: Vec::new(),
-            slot_reminders: Reminders::default(),
-            foreign_senders: Strangers::default(),
+            slot_reminders: SlotSyncAttempts::default(),
+            foreign_senders: ForeignWalSenders::default(),
             deletion_watch: DeletionWatch::new(paths),
             takeover: Takeover::new(is_new),
             backups: BackupWorker::default(),
@@ -75,27 +75,33 @@ impl LocalPostgres {
 const NOT_KNOWN: &str = "where the log of the stopped server ends is not known";
 
 /// The time when the server ended, and if this node leads.
-type Stop = (Moment, bool);
+type ServerStop = (Moment, bool);
 
 /// The last stop and its end of WAL.
 #[derive(Debug, Default)]
 pub struct WalEnd {
     /// When the server ended.
-    at: Option<Stop>,
+    at: Option<ServerStop>,
     end: Option<Lsn>,
     /// The end is being read.
     open: bool,
-    reading: JoinSet<(Stop, Option<Lsn>)>,
+    reading: JoinSet<(ServerStop, Option<Lsn>)>,
 }
 
 impl WalEnd {
     /// Returns the end of WAL of the stopped server, once it is known. Reading starts when all
     /// Postgres processes have ended, because a backend can still commit without its postmaster.
     /// `written` is the last observed write position.
-    pub fn end(&mut self, stop: Stop, process: Process, paths: &Paths, written: Lsn) -> Option<Lsn> {
+    pub fn end(
+        &mut self,
+        stop: ServerStop,
+        process: ProcessState,
+        paths: &Paths,
+        written: Lsn,
+    ) -> Option<Lsn> {
         if self.at != Some(stop) {
             self.end = None;
-            if process != Process::Gone {
+            if process != ProcessState::Gone {
                 return None;
             }
             (self.at, self.open) = (Some(stop), true);
@@ -138,12 +144,12 @@ impl WalEnd {
 
 async fn read(paths: &Paths, written: Lsn, leads: bool) -> Option<Lsn> {
     let control = controldata::read(paths).await.ok()?;
-    if control.state == State::ShutDown && !leads {
+    if control.state == DbState::ShutDown && !leads {
         let end = waldump::end_of_checkpoint(paths, &control).await;
         return end.inspect_err(|error| tracing::warn!("{NOT_KNOWN}: {}", chain(error))).ok();
     }
     // If the server is already starting, it writes no new WAL before recovery ends.
-    if !matches!(control.state, State::InProduction | State::InCrashRecovery) {
+    if !matches!(control.state, DbState::InProduction | DbState::InCrashRecovery) {
         return None;
     }
     let end = match waldump::end_of_wal(paths, &control, written).await {
@@ -163,23 +169,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nothing_is_read_before_nobody_writes_and_again_after_every_end() {
+    async fn the_end_of_wal_is_read_after_every_complete_stop() {
         let paths = Paths::new("/nonexistent");
         let (first, second) = ((Moment(1), true), (Moment(2), true));
         let mut last = WalEnd::default();
-        for left in [Process::Remnants, Process::Postmaster] {
+        for left in [ProcessState::Remnants, ProcessState::Postmaster] {
             assert_eq!(last.end(first, left, &paths, Lsn(0)), None);
             assert!(last.reading.is_empty());
         }
-        assert_eq!(last.end(first, Process::Gone, &paths, Lsn(0)), None);
+        assert_eq!(last.end(first, ProcessState::Gone, &paths, Lsn(0)), None);
         assert_eq!(last.reading.len(), 1);
         last.read().await;
         last.end = Some(Lsn(7));
         // The server is being started again.
-        assert_eq!(last.end(first, Process::Postmaster, &paths, Lsn(0)), Some(Lsn(7)));
+        assert_eq!(last.end(first, ProcessState::Postmaster, &paths, Lsn(0)), Some(Lsn(7)));
         // The restarted server ended too, and may have taken writes.
-        assert_eq!(last.end(second, Process::Remnants, &paths, Lsn(0)), None);
-        assert_eq!(last.end(second, Process::Gone, &paths, Lsn(0)), None);
+        assert_eq!(last.end(second, ProcessState::Remnants, &paths, Lsn(0)), None);
+        assert_eq!(last.end(second, ProcessState::Gone, &paths, Lsn(0)), None);
         assert_eq!(last.reading.len(), 1);
     }
 }

@@ -24,15 +24,15 @@ pub(crate) mod wakeup;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::client::Client;
+use api::client::RestClient;
 use api::status::NodeStatus;
-use coordinator::{Outcome, Task, Wish, decide, is_cut_off};
+use coordinator::{JobOutcome, RequestedAction, Task, decide, is_cut_off};
 use dcs::Moment;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineWorker;
-use crate::jobs::{JobEffect, Jobs};
+use crate::jobs::{JobEffect, JobRunner};
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
@@ -64,7 +64,7 @@ pub struct Node {
     pub(crate) decisions: Decisions,
     pub(crate) requests: Requests,
     pub(crate) wakeup: Wakeup,
-    pub(crate) jobs: Jobs,
+    pub(crate) jobs: JobRunner,
     pub(crate) quarantine_worker: QuarantineWorker,
     pub(crate) peers: Peers,
     pub(crate) leader_contact: LeaderContact,
@@ -79,7 +79,7 @@ pub struct Node {
 }
 
 /// The parts from which a node is built.
-pub struct Parts {
+pub struct NodeParts {
     /// The configuration in force.
     pub config: Configuration,
     /// The store.
@@ -93,7 +93,7 @@ pub struct Parts {
     /// The worker for the quarantine.
     pub quarantine_worker: QuarantineWorker,
     /// HTTP client for the other members.
-    pub client: Client,
+    pub client: RestClient,
     /// Promises of this node in failsafe mode.
     pub promises: Arc<Promises>,
     /// Receives the status for REST.
@@ -110,8 +110,8 @@ pub struct Parts {
 
 impl Node {
     /// Builds a node without starting anything.
-    pub fn new(parts: Parts) -> Self {
-        let Parts { config, client, retries, .. } = parts;
+    pub fn new(parts: NodeParts) -> Self {
+        let NodeParts { config, client, retries, .. } = parts;
         let settings = &config.settings;
         let members = parts.decisions.saved_memory.members();
         let publisher = Publisher::new(parts.status, retries.clone());
@@ -131,7 +131,7 @@ impl Node {
             decisions: parts.decisions,
             requests: parts.requests,
             wakeup: Wakeup::new(parts.refresh),
-            jobs: Jobs::default(),
+            jobs: JobRunner::default(),
             quarantine_worker: parts.quarantine_worker,
             failsafe: Failsafe::new(parts.promises, client),
             publisher,
@@ -147,7 +147,7 @@ impl Node {
         // If the store is slower than this, the first cycle treats it as unreachable.
         let mut told = self.store.watched.clone();
         let _ = tokio::time::timeout(FIRST_VIEW, told.wait_for(|seen| seen.view.is_some())).await;
-        systemd::tell(systemd::Word::Ready);
+        systemd::tell(systemd::SystemdState::Ready);
         loop {
             if !(std::mem::take(&mut self.wakeup.idle) && self.quick_check()) {
                 self.cycle().await;
@@ -247,7 +247,7 @@ impl Node {
                     }
                 }
                 self.postgres.instance.ended(expected);
-                self.tell_end();
+                self.publish_server_end();
             }
             end = self.postgres.wal_end.read() => self.postgres.instance.ended_at(end),
             () = self.postgres.statistics.due() => {
@@ -260,9 +260,9 @@ impl Node {
             }
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.rewritten(),
-            errand = self.quarantine_worker.next() => {
+            quarantine_task = self.quarantine_worker.next() => {
                 let context = self.context();
-                self.quarantine_worker.begin(errand, context, &self.retries);
+                self.quarantine_worker.begin(quarantine_task, context, &self.retries);
             }
             (id, said) = self.requests.reinit_checks.next() => self.requests.set_consent(id, said),
             done = self.jobs.next() => self.finish(done),
@@ -275,7 +275,7 @@ impl Node {
             signal = self.requests.signals.recv() => match signal {
                 // Errors are logged there.
                 Some(Signal::Reload) => drop(self.reload()),
-                Some(Signal::Stop) | None => self.end(Wish::Stop),
+                Some(Signal::Stop) | None => self.end(RequestedAction::Stop),
             },
             () = self.wakeup.refresh.notified() => {}
             () = self.wakeup.timer.at(wake) => self.wakeup.idle = Moment::now() < self.wakeup.at,
@@ -324,7 +324,7 @@ impl Node {
         }
     }
 
-    fn finish(&mut self, done: crate::jobs::Done) {
+    fn finish(&mut self, done: crate::jobs::FinishedJob) {
         crate::node::execute::merge(self, &done);
         // A new data directory exists: check the parameters against the server again.
         self.config.unchecked |=
@@ -342,6 +342,6 @@ impl Node {
             None => {}
         }
         self.restarted(&done);
-        self.jobs.outcome = Some(Outcome { task: done.task, at: Moment::now(), failure, kept });
+        self.jobs.outcome = Some(JobOutcome { task: done.task, at: Moment::now(), failure, kept });
     }
 }

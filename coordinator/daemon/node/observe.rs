@@ -1,9 +1,9 @@
 //! Builds the observation of one cycle from the state of the node.
 
-use config::{Ability, SynchronousMode};
+use config::{SynchronousMode, VersionFeature};
 use coordinator::{
-    ControlState, Data, Disk, Job, Jobs, Observation, Process, Requests, Running, Sender, Slot, Standby,
-    Store, Task, Timelines, Unfinished, Upstream,
+    ControlState, DataDirState, DiskState, Job, JobsState, Observation, OpenRequests, ProcessState,
+    ReplicationSlot, RunningPostgres, Standby, StoreState, Task, Timelines, Unfinished, Upstream, WalSender,
 };
 use dcs::{Lsn, Moment, Timeline};
 
@@ -11,7 +11,7 @@ use crate::lease::fencer::{firewall, watchdog};
 use crate::node::decisions::UNREADABLE;
 use crate::node::{Node, timeline_history};
 use crate::postgres::status_query::ServerStatus;
-use crate::postgres::unfinished::Work;
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Conninfo, off_loop, parameters, replication};
 
 /// How long a cycle waits for the removal of a marker file.
@@ -34,7 +34,7 @@ impl Node {
         }
         let timeline = match (&postgres.running, &data) {
             (Some(running), _) => running.timeline,
-            (None, Data::Present(control)) => control.reached(),
+            (None, DataDirState::Present(control)) => control.reached(),
             _ => Timeline::default(),
         };
         let primary = postgres.running.as_ref().map(|running| running.standby.is_none());
@@ -45,19 +45,19 @@ impl Node {
         let (now, ttl) = (Moment::now(), self.config.settings.cluster.ttl);
         let known = seen.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
         if let Some(called) = self.peers.called.as_mut().filter(|_| !reachable) {
-            called.outlast(known, now, ttl);
+            called.extend_during_outage(known, now, ttl);
         }
         let failover_due = seen.view.as_ref().and_then(|view| {
             let at = view.failover.as_ref()?.value.scheduled_at.as_deref()?;
             let (due, _) = api::wall_clock::schedule(at).ok()?;
             Some(due.as_second() - api::wall_clock::now().as_second())
         });
-        let silence = self.hear_leader(seen.view.as_deref());
+        let silence = self.leader_silence(seen.view.as_deref());
         Observation {
             now: Moment::now(),
             me: self.myself(),
             settings: self.config.settings.cluster.clone(),
-            store: Store {
+            store: StoreState {
                 view: seen.view,
                 reachable,
                 silent: lease.silent,
@@ -72,16 +72,16 @@ impl Node {
             lease: lease.held,
             postgres,
             data,
-            disk: Disk { deleted: self.vanished(), full: self.postgres.instance.disk().is_full() },
+            disk: DiskState { deleted: self.vanished(), full: self.postgres.instance.disk().is_full() },
             timelines: Timelines {
                 leader: self.postgres.leader_history.clone(),
                 own: timeline_history::switches(&self.config.settings.paths, timeline),
             },
             takeover: self.postgres.takeover.state(),
-            jobs: Jobs { running: self.job(), ended: self.jobs.outcome.clone() },
+            jobs: JobsState { running: self.job(), ended: self.jobs.outcome.clone() },
             peers: self.peers.answers(),
             silence,
-            requests: Requests {
+            requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),
                 detach: self.peers.called.clone(),
@@ -105,16 +105,16 @@ impl Node {
     }
 
     /// The data directory, with the end of WAL of a stopped primary.
-    fn data(&mut self, leads: bool) -> Data {
+    fn data(&mut self, leads: bool) -> DataDirState {
         let unfinished = self.unfinished();
         let data = self.postgres.instance.data(&self.config.settings, unfinished);
-        let Data::Present(mut control) = data else { return data };
+        let DataDirState::Present(mut control) = data else { return data };
         let (process, paths) = (self.postgres.instance.process(), &self.config.settings.paths);
         if leads {
             let written = self.postgres.instance.written();
             let stop = self.postgres.instance.down().map(|down| (down, true));
             control.end = stop.and_then(|stop| self.postgres.wal_end.end(stop, process, paths, written));
-        } else if process == Process::Gone
+        } else if process == ProcessState::Gone
             && !control.standby_signal
             && matches!(control.state, ControlState::ShutDown | ControlState::InProduction)
         {
@@ -123,10 +123,10 @@ impl Node {
             // If the leader key still names this node, it takes the key back first or lets it
             // expire.
             if self.postgres.wal_end.is_open() && !self.is_named() {
-                return Data::Unseen;
+                return DataDirState::Unseen;
             }
         }
-        Data::Present(control)
+        DataDirState::Present(control)
     }
 
     /// Returns true if replay is paused because the primary has larger settings. An operator can
@@ -136,7 +136,7 @@ impl Node {
             .postgres
             .instance
             .look()
-            .is_some_and(|(_, look)| look.replay_paused && Ability::ReplayPauses.of(look.version));
+            .is_some_and(|(_, look)| look.replay_paused && VersionFeature::ReplayPauses.of(look.version));
         let Some(session) = self.postgres.instance.session().filter(|_| paused) else { return false };
         let limits = self.limits().await;
         match parameters::are_lower(&session, &limits).await {
@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// The properties of this node. Without a fencer it must not become leader.
-    pub(crate) fn myself(&self) -> coordinator::Myself {
+    pub(crate) fn myself(&self) -> coordinator::ThisNode {
         let mut myself = self.config.settings.myself();
         myself.withheld.extend(self.lease.state.borrow().unguarded.clone());
         myself.withheld.extend(self.lease.flags.fence.unwatched());
@@ -175,8 +175,8 @@ impl Node {
         let cluster = &self.config.settings.cluster;
         let guarded = cluster.synchronous_mode != SynchronousMode::Off || cluster.failsafe_mode;
         let instance = &self.postgres.instance;
-        let follows =
-            instance.process() == Process::Gone || instance.look().is_some_and(|(_, look)| look.in_recovery);
+        let follows = instance.process() == ProcessState::Gone
+            || instance.look().is_some_and(|(_, look)| look.in_recovery);
         // A replica of a standby cluster compares its history with no primary.
         (guarded && follows && cluster.standby_cluster.is_none()).then(|| format!("{why}: {UNREADABLE}"))
     }
@@ -186,7 +186,7 @@ impl Node {
     pub(crate) fn pause_is_published(&mut self) -> bool {
         let view = self.store.watched.borrow().view.clone();
         let listed = view.as_ref().and_then(|view| view.members.get(&self.config.settings.node.name));
-        self.publisher.writes.tells_pause(listed)
+        self.publisher.writes.pause_is_visible(listed)
     }
 
     /// The interrupted work in the data directory, read from marker files. A bootstrap that this
@@ -208,7 +208,7 @@ impl Node {
     fn vanished(&self) -> Option<String> {
         let found = self.postgres.instance.disk().found()?;
         let whole = found.version && found.head.is_some();
-        let back = whole && self.postgres.instance.process() == Process::Gone;
+        let back = whole && self.postgres.instance.process() == ProcessState::Gone;
         found.vanished.as_ref().filter(|_| !back).map(|mark| mark.what.clone())
     }
 
@@ -217,7 +217,7 @@ impl Node {
         let running = self.postgres.instance.look().cloned().map(|(at, look)| running(at, &look, commit));
         let process = self.postgres.instance.process();
         let primary = running.as_ref().is_some_and(|running| running.standby.is_none());
-        let upstream = (process == Process::Postmaster && !primary).then(|| self.upstream()).flatten();
+        let upstream = (process == ProcessState::Postmaster && !primary).then(|| self.upstream()).flatten();
         coordinator::Postgres {
             process,
             running,
@@ -295,7 +295,7 @@ impl Node {
             self.postgres.minimum_position = None;
             self.postgres.instance.rewritten();
             let paths = self.config.settings.paths.clone();
-            let cleared = off_loop(move || Work::Rewind.clear(&paths));
+            let cleared = off_loop(move || UnfinishedWork::Rewind.clear(&paths));
             // If the disk hangs, the removal continues in the background.
             if let Ok(Err(error)) = tokio::time::timeout(CLEAR, cleared).await {
                 tracing::warn!("the mark of the rewind stays: {error}");
@@ -304,14 +304,14 @@ impl Node {
     }
 }
 
-fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> Running {
+fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPostgres {
     let standby = look.in_recovery.then(|| Standby {
         received: Some(look.received).filter(|at| *at > Lsn(0)),
         replayed: look.replayed,
         streaming: look.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming"),
         paused: look.replay_paused,
     });
-    Running {
+    RunningPostgres {
         at,
         system_id: look.system_id,
         version: look.version,
@@ -323,7 +323,7 @@ fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> Running {
             .iter()
             // Temporary slots belong to a session.
             .filter(|slot| !slot.temporary)
-            .map(|slot| Slot {
+            .map(|slot| ReplicationSlot {
                 name: slot.name.clone(),
                 physical: slot.kind == "physical",
                 active: slot.active,
@@ -349,10 +349,10 @@ fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> Running {
 /// Returns a standby that replicates. `None` for a base backup, or a connection that has not
 /// started to stream.
 fn sender_of(
-    sender: &crate::postgres::status_query::Sender,
+    sender: &crate::postgres::status_query::WalSenderRow,
     look: &ServerStatus,
     commit: Option<&str>,
-) -> Option<Sender> {
+) -> Option<WalSender> {
     let state = sender.state.as_deref().filter(|state| matches!(*state, "streaming" | "catchup"))?;
     let slot = look.slots.iter().find(|slot| slot.active_pid == Some(sender.pid));
     let awaited = match commit {
@@ -360,7 +360,7 @@ fn sender_of(
         Some("remote_write") => sender.write,
         _ => sender.flush,
     };
-    Some(Sender {
+    Some(WalSender {
         pid: sender.pid,
         name: sender.application_name.clone(),
         streaming: state == "streaming",

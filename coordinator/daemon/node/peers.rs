@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::client::Client;
+use api::client::RestClient;
 use api::peer::PeerAnswer;
 use config::NodeName;
-use coordinator::{Asked, DetachRequest, Peer};
+use coordinator::{DetachRequest, Peer, PeerReply};
 use dcs::{ClusterView, Moment, Revision};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_millis(900);
 
 /// Open questions and received answers.
 pub struct Peers {
-    client: Client,
+    client: RestClient,
     scope: String,
     answers: Arc<BTreeMap<NodeName, Peer>>,
     /// REST addresses of the members. A store restored from an old backup may not have them.
@@ -31,7 +31,7 @@ pub struct Peers {
 
 impl Peers {
     /// Starts with no answers, and with the addresses that an earlier run saved.
-    pub fn new(client: Client, scope: &str, addresses: BTreeMap<NodeName, String>) -> Self {
+    pub fn new(client: RestClient, scope: &str, addresses: BTreeMap<NodeName, String>) -> Self {
         Self {
             client,
             scope: scope.to_owned(),
@@ -52,15 +52,15 @@ impl Peers {
     /// the standby to stop replicating from an old leader.
     pub fn ask(&mut self, names: &BTreeSet<NodeName>, summons: Option<&Value>) {
         for name in names {
-            if self.answers.get(name).is_some_and(|peer| peer.answer == Asked::Waiting) {
+            if self.answers.get(name).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
                 continue;
             }
             let asked = Moment::now();
             let Some(url) = self.addresses.get(name).cloned() else {
-                self.note(name.clone(), Peer { asked, answer: Asked::Nothing });
+                self.note(name.clone(), Peer { asked, answer: PeerReply::Nothing });
                 continue;
             };
-            self.note(name.clone(), Peer { asked, answer: Asked::Waiting });
+            self.note(name.clone(), Peer { asked, answer: PeerReply::Waiting });
             let (client, name, scope) = (self.client.clone(), name.clone(), self.scope.clone());
             let summons = summons.cloned();
             self.open.spawn(async move {
@@ -72,7 +72,7 @@ impl Peers {
                 let answer = client.ask("GET", &format!("{url}?fresh"), None, PATIENCE).await.ok();
                 let document: Option<Value> =
                     answer.and_then(|answer| serde_json::from_slice(&answer.body).ok());
-                let document = document.filter(|document| speaks_for(document, &scope, &name));
+                let document = document.filter(|document| is_answer_of(document, &scope, &name));
                 (name, asked, document.as_ref().and_then(PeerAnswer::read))
             });
         }
@@ -95,8 +95,8 @@ impl Peers {
         match self.open.join_next().await {
             Some(Ok((name, asked, answer))) => {
                 let answer = match answer {
-                    Some(answer) => Asked::Answered(Moment::now(), answer),
-                    None => Asked::Nothing,
+                    Some(answer) => PeerReply::Answered(Moment::now(), answer),
+                    None => PeerReply::Nothing,
                 };
                 self.note(name, Peer { asked, answer });
             }
@@ -139,7 +139,7 @@ fn summons_url(api_url: &str) -> String {
 
 /// Returns true if the answer is from this member, because another member may now use its address.
 /// Old versions of Patroni do not send their name.
-pub fn speaks_for(document: &Value, scope: &str, name: &NodeName) -> bool {
+pub fn is_answer_of(document: &Value, scope: &str, name: &NodeName) -> bool {
     let says = |key: &str| document.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
     says("scope").is_none_or(|said| said == scope) && says("name").is_none_or(|said| said == name.as_str())
 }
@@ -162,7 +162,8 @@ mod tests {
     /// F74: a store restored from an old backup may not list the members with newer data.
     #[test]
     fn where_a_member_was_is_known_as_long_as_it_is_expected() {
-        let mut peers = Peers::new(Client::new(&ClientSettings::default()).unwrap(), "demo", BTreeMap::new());
+        let mut peers =
+            Peers::new(RestClient::new(&ClientSettings::default()).unwrap(), "demo", BTreeMap::new());
         let [one, two] = ["n1", "n2"].map(|name| NodeName::new(name).unwrap());
         peers.learn(&listing(1, &[(&one, "http://a"), (&two, "http://b")]), |_| false);
         peers.learn(&listing(2, &[(&one, "http://c")]), |_| true);
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn another_members_answer_does_not_count() {
         let name = NodeName::new("n1").unwrap();
-        let speaks = |patroni: Value| speaks_for(&serde_json::json!({ "patroni": patroni }), "demo", &name);
+        let speaks = |patroni: Value| is_answer_of(&serde_json::json!({ "patroni": patroni }), "demo", &name);
         assert!(speaks(serde_json::json!({"scope": "demo", "name": "n1"})));
         assert!(speaks(serde_json::json!({"scope": "demo"})));
         assert!(!speaks(serde_json::json!({"scope": "demo", "name": "n2"})));

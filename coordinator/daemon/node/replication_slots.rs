@@ -6,14 +6,14 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use coordinator::slots::{Problem, STANDBY_SLOTS};
+use coordinator::slots::{STANDBY_SLOTS, SlotProblem};
 use coordinator::{Observation, SlotChange, slots};
 use dcs::Moment;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
 use crate::node::Node;
-use crate::postgres::query::{QueryError, Session, Terms};
+use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::postgres::slots::{advance, create_logical};
 use crate::settings::Settings;
 
@@ -25,7 +25,7 @@ const REMINDERS: u8 = 4;
 
 /// How often, and when, Postgres was told to synchronise slots.
 #[derive(Debug, Default)]
-pub struct Reminders {
+pub struct SlotSyncAttempts {
     last: Moment,
     times: u8,
 }
@@ -51,8 +51,9 @@ impl Node {
     }
 
     /// Logs a slot problem once. `list`, `why` and the metrics show it until it is solved.
-    fn tell_of_slots(&mut self, problems: Vec<Problem>) {
-        let serve = |problem: &Problem| format!("serve the reader of the replication slot {}", problem.slot);
+    fn tell_of_slots(&mut self, problems: Vec<SlotProblem>) {
+        let serve =
+            |problem: &SlotProblem| format!("serve the reader of the replication slot {}", problem.slot);
         for gone in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
             self.retries.succeeded(&serve(gone));
         }
@@ -71,7 +72,7 @@ impl Node {
     /// otherwise only every 30 s.
     async fn wake_synchronisation(&mut self, seen: &Observation) {
         if !slots::lacks_failover_slots(seen) {
-            self.postgres.slot_reminders = Reminders::default();
+            self.postgres.slot_reminders = SlotSyncAttempts::default();
             return;
         }
         let now = Moment::now();
@@ -80,7 +81,8 @@ impl Node {
         {
             return;
         }
-        self.postgres.slot_reminders = Reminders { last: now, times: self.postgres.slot_reminders.times + 1 };
+        self.postgres.slot_reminders =
+            SlotSyncAttempts { last: now, times: self.postgres.slot_reminders.times + 1 };
         if let Some(session) = self.postgres.instance.session()
             && let Err(error) = session.simple("SELECT pg_reload_conf()").await
         {
@@ -100,7 +102,7 @@ const DECODING: Duration = Duration::from_secs(24 * 3600);
 pub struct LogicalSlots {
     running: JoinSet<()>,
     /// The failed changes of all slots.
-    pub tries: SlotTries,
+    pub tries: SlotRetries,
 }
 
 impl LogicalSlots {
@@ -126,9 +128,9 @@ async fn one(settings: &Settings, change: &SlotChange) -> Result<(), QueryError>
     else {
         return Ok(());
     };
-    let target = crate::postgres::Target { database: database.clone(), ..settings.local() };
-    let terms = Terms { deadline: DECODING, statement_timeout: Duration::ZERO };
-    let session = tokio::time::timeout(PATIENCE, Session::open(&target, terms));
+    let target = crate::postgres::ConnectTarget { database: database.clone(), ..settings.local() };
+    let terms = SessionTimeouts { deadline: DECODING, statement_timeout: Duration::ZERO };
+    let session = tokio::time::timeout(PATIENCE, PostgresSession::open(&target, terms));
     let session = session.await.map_err(|_| QueryError::TimedOut(PATIENCE))??;
     match change {
         SlotChange::CreateLogical { name, plugin, .. } => {
@@ -149,16 +151,16 @@ const WAY_OUT: &str = "correct the cause on this server (the plugin, the databas
 
 /// The changes that failed last time. Clones are the same list.
 #[derive(Debug, Clone, Default)]
-pub struct SlotTries(Arc<Mutex<BTreeMap<String, Failing>>>);
+pub struct SlotRetries(Arc<Mutex<BTreeMap<String, FailingSlotChange>>>);
 
 #[derive(Debug)]
-struct Failing {
+struct FailingSlotChange {
     tries: u32,
     again: Moment,
     cause: String,
 }
 
-impl SlotTries {
+impl SlotRetries {
     /// Returns true if this change may be tried now.
     pub fn may_try(&self, change: &SlotChange, now: Moment) -> bool {
         let list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -188,7 +190,7 @@ impl SlotTries {
         }
         let tries = before.map_or(0, |before| before.tries).saturating_add(1);
         let pause = Duration::from_secs(1 << tries.min(6)).min(LONGEST);
-        list.insert(what, Failing { tries, again: now + pause, cause });
+        list.insert(what, FailingSlotChange { tries, again: now + pause, cause });
     }
 }
 
@@ -210,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_slot_that_cannot_be_created_is_tried_ever_more_rarely_and_told() {
-        let (tries, retries) = (SlotTries::default(), Retries::default());
+        let (tries, retries) = (SlotRetries::default(), Retries::default());
         let create = SlotChange::Create("cdc".to_owned());
         let start = Moment::now();
         let (mut now, mut tried) = (start, 0);

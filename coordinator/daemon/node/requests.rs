@@ -5,24 +5,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::command::{Asked, Command, Reply};
-use config::{NodeName, Role, StoreConfig};
-use coordinator::{Consent, DetachRequest, Request, Task, Wish};
+use api::command::{CommandReply, PendingCommand, RestCommand};
+use config::{NodeName, SettingsRole, StoreConfig};
+use coordinator::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
 use dcs::Moment;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::backup::Work;
+use crate::backup::BackupWork;
 use crate::jobs;
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 use crate::jobs::archive::standby_conf;
 use crate::jobs::point_in_time::Replacement;
 use crate::node::Node;
 use crate::node::restarts::ScheduledRestart;
 use crate::os::systemd;
-use crate::os::systemd::{Signal, Word};
+use crate::os::systemd::{Signal, SystemdState};
 use crate::postgres::conninfo::write_pgpass;
-use crate::postgres::parameters::Waiting;
+use crate::postgres::parameters::PendingParameter;
 use crate::postgres::{conf, controldata, off_loop, parameters, start_stop};
 use crate::settings::{Settings, role_of_standby};
 
@@ -40,43 +40,48 @@ const PENDING_RESTARTS: &str = "look which parameters wait for a restart";
 
 impl Node {
     /// Handles a command: answers it, or stores it for the next decision.
-    pub(crate) async fn asked(&mut self, asked: Asked) {
-        let Asked { command, answer } = asked;
+    pub(crate) async fn asked(&mut self, asked: PendingCommand) {
+        let PendingCommand { command, answer } = asked;
         let reply = match command {
-            Command::Restart(request) => match self.restart(request) {
+            RestCommand::Restart(request) => match self.restart(request) {
                 Ok(wish) => return self.requests.add(wish, answer),
                 Err(reply) => reply,
             },
-            Command::Reinitialize { force, from_leader, entry } => {
-                let wish = Wish::Reinitialize { force, from_leader, entry, consent: Consent::Unasked };
+            RestCommand::Reinitialize { force, from_leader, entry } => {
+                let wish = RequestedAction::Reinitialize {
+                    force,
+                    from_leader,
+                    entry,
+                    consent: ReinitCheck::Unasked,
+                };
                 return self.requests.add(wish, answer);
             }
-            Command::CancelRestart => match self.requests.scheduled_restart.take() {
-                Some(_) => Reply::text(200, "scheduled restart deleted"),
-                None => Reply::text(404, "no restarts are scheduled"),
+            RestCommand::CancelRestart => match self.requests.scheduled_restart.take() {
+                Some(_) => CommandReply::text(200, "scheduled restart deleted"),
+                None => CommandReply::text(404, "no restarts are scheduled"),
             },
-            Command::Reload => match self.reload() {
-                Ok(()) => Reply::text(202, "reload scheduled"),
-                Err(why) => Reply::text(500, why),
+            RestCommand::Reload => match self.reload() {
+                Ok(()) => CommandReply::text(202, "reload scheduled"),
+                Err(why) => CommandReply::text(500, why),
             },
-            Command::DetachRequest { leader, epoch } => {
+            RestCommand::DetachRequest { leader, epoch } => {
                 let turned = self.peers.called.as_ref().filter(|before| before.epoch == epoch);
                 let turned = turned.and_then(|before| before.turned);
                 self.peers.called = Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
-                Reply::text(200, "heard")
+                CommandReply::text(200, "heard")
             }
-            Command::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
+            RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
                 match self.replacement(&work) {
                     Ok((wish, replacement)) => return self.requests.replace(wish, answer, replacement),
-                    Err(why) => Reply::text(409, why),
+                    Err(why) => CommandReply::text(409, why),
                 }
             }
-            Command::Backup { work, to } => self.backup(&work, to),
-            Command::LeaveRunning => {
-                self.end(Wish::LeaveRunning);
-                Reply::text(202, "the daemon ends, Postgres goes on")
+            RestCommand::Backup { work, to } => self.backup(&work, to),
+            RestCommand::LeaveRunning => {
+                self.end(RequestedAction::LeaveRunning);
+                CommandReply::text(202, "the daemon ends, Postgres goes on")
             }
-            other => Reply::text(501, format!("{other:?} is not for the node's loop")),
+            other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),
         };
         // The client may have closed the connection.
         let _ = answer.send(reply);
@@ -84,7 +89,7 @@ impl Node {
 
     /// Prepares a restore of the cluster to another time. It is a restart in which the data directory
     /// is replaced.
-    fn replacement(&mut self, work: &str) -> Result<(Wish, Replacement), String> {
+    fn replacement(&mut self, work: &str) -> Result<(RequestedAction, Replacement), String> {
         if self.lease.state.borrow().leading().is_none() {
             return Err("only the leader can do this: ask it".to_owned());
         }
@@ -96,49 +101,57 @@ impl Node {
             _ => Replacement::Former,
         };
         let timeout = None;
-        let wish =
-            Wish::Restart { role: None, below_version: None, if_pending: false, pending: false, timeout };
+        let wish = RequestedAction::Restart {
+            role: None,
+            below_version: None,
+            if_pending: false,
+            pending: false,
+            timeout,
+        };
         Ok((wish, replacement))
     }
 
-    fn backup(&mut self, work: &str, to: Option<String>) -> Reply {
+    fn backup(&mut self, work: &str, to: Option<String>) -> CommandReply {
         if work == "discard" {
             self.postgres.backups.discard_copy(self.config.settings.clone());
-            return Reply::text(202, "the copy is removed");
+            return CommandReply::text(202, "the copy is removed");
         }
         let Some(backup) = self.config.settings.postgres.backup.clone() else {
-            return Reply::text(
+            return CommandReply::text(
                 409,
                 "there are no backups: set backup.repository with matriarchctl edit-config",
             );
         };
         if self.lease.state.borrow().leading().is_none() {
-            return Reply::text(409, "only the leader makes backups: ask it");
+            return CommandReply::text(409, "only the leader makes backups: ask it");
         }
         let begun = match (work, to) {
             ("restore", Some(to)) => {
                 let settings = self.config.settings.clone();
                 self.postgres.backups.restore_copy(settings, backup, to)
             }
-            ("restore", None) => return Reply::text(400, "to is missing: a time or an LSN"),
-            _ => match Work::read(work) {
+            ("restore", None) => return CommandReply::text(400, "to is missing: a time or an LSN"),
+            _ => match BackupWork::read(work) {
                 Some(work) => self.postgres.backups.request(work),
                 None => {
-                    return Reply::text(400, "work should be full, incr, verify, check, restore or discard");
+                    return CommandReply::text(
+                        400,
+                        "work should be full, incr, verify, check, restore or discard",
+                    );
                 }
             },
         };
         match begun {
-            Ok(()) => Reply::text(202, "it begins: GET /backups says how far it is"),
-            Err(why) => Reply::text(409, why),
+            Ok(()) => CommandReply::text(202, "it begins: GET /backups says how far it is"),
+            Err(why) => CommandReply::text(409, why),
         }
     }
 
     /// Prepares the end of the daemon. Its member of the embedded store gives up Raft leadership
     /// first.
-    pub(crate) fn end(&mut self, wish: Wish) {
+    pub(crate) fn end(&mut self, wish: RequestedAction) {
         self.store.connection.transfer_leadership();
-        if wish != Wish::LeaveRunning {
+        if wish != RequestedAction::LeaveRunning {
             // Another program may need the port now, such as Patroni.
             self.lease.flags.fence.keep_rest_port(None);
         }
@@ -151,13 +164,13 @@ impl Node {
     pub(crate) fn ask_for_time(&mut self) {
         let now = Moment::now();
         let failed = self.decisions.memory.failed(|task| matches!(task, Task::Stop(_) | Task::KillRemnants));
-        let in_vain = failed.is_some_and(|setback| now < setback.again + systemd::STILL);
+        let in_vain = failed.is_some_and(|last_failure| now < last_failure.again + systemd::STILL);
         if self.requests.shutdown.is_some()
             && !in_vain
             && now.since(self.requests.told_systemd_at) >= systemd::STILL
         {
             self.requests.told_systemd_at = now;
-            systemd::tell(Word::Stopping);
+            systemd::tell(SystemdState::Stopping);
         }
     }
 
@@ -167,9 +180,9 @@ impl Node {
     ///
     /// If the file has errors, the running configuration stays.
     pub(crate) fn reload(&mut self) -> Result<(), String> {
-        systemd::tell(Word::Reloading);
+        systemd::tell(SystemdState::Reloading);
         let done = self.read_again();
-        systemd::tell(Word::Ready);
+        systemd::tell(SystemdState::Ready);
         done
     }
 
@@ -219,7 +232,7 @@ impl Node {
         self.config.settings = Arc::new(settings);
         self.config.must_apply = true;
         self.config.unchecked = true;
-        self.postgres.takeover.afresh();
+        self.postgres.takeover.restart_checks();
     }
 
     /// Applies changed settings to the configuration files and the lease. Some parameters wait for
@@ -278,7 +291,7 @@ impl Node {
                 // The next cycle tries again.
                 (self.config.must_apply, self.config.must_reload) = (true, rereads);
                 let way_out = "make room on its disk, or give the files to the user of matriarch";
-                if self.retries.fails_anew(CONFIGURE, &error, way_out) {
+                if self.retries.failed_with_new_cause(CONFIGURE, &error, way_out) {
                     tracing::error!("the configuration of Postgres was not written: {error}; {way_out}");
                 }
             }
@@ -286,10 +299,10 @@ impl Node {
     }
 
     /// The role whose settings the server uses.
-    fn role_of_settings(&mut self) -> Role {
+    fn role_of_settings(&mut self) -> SettingsRole {
         match self.postgres.instance.look().is_some_and(|(_, look)| look.in_recovery) {
             true => role_of_standby(self.upstream().as_ref()),
-            false => Role::Primary,
+            false => SettingsRole::Primary,
         }
     }
 
@@ -311,7 +324,7 @@ impl Node {
             Ok(found) => {
                 self.retries.succeeded(PENDING_RESTARTS);
                 if found != self.config.pending_restart {
-                    let named = |(name, waiting): (&String, &Waiting)| {
+                    let named = |(name, waiting): (&String, &PendingParameter)| {
                         format!("{name} {} -> {}", waiting.old, waiting.new)
                     };
                     let names: Vec<_> = found.iter().map(named).collect();
@@ -326,7 +339,7 @@ impl Node {
             }
             Err(error) => {
                 let way_out = "correct what Postgres says, and it goes on by itself";
-                if self.retries.fails_anew(PENDING_RESTARTS, &error, way_out) {
+                if self.retries.failed_with_new_cause(PENDING_RESTARTS, &error, way_out) {
                     tracing::warn!("pending restarts cannot be read: {error}");
                 }
                 self.config.pending_check_at = now + PENDING;
@@ -381,13 +394,13 @@ impl Node {
 /// What was requested and is not finished.
 pub struct Requests {
     /// Requests that need a decision, each with the channel for its answer.
-    open: BTreeMap<u64, (Request, oneshot::Sender<Reply>)>,
+    open: BTreeMap<u64, (OperatorRequest, oneshot::Sender<CommandReply>)>,
     next_id: u64,
     /// The restart that replaces the data directory, and what takes its place. `None` inside after the
     /// job has begun.
     replacement: Option<(u64, Option<Replacement>)>,
     /// Commands from the REST interface.
-    pub inbox: mpsc::Receiver<Asked>,
+    pub inbox: mpsc::Receiver<PendingCommand>,
     /// Signals of the operating system.
     pub signals: mpsc::Receiver<Signal>,
     /// A restart at a later time.
@@ -397,7 +410,7 @@ pub struct Requests {
     /// Checks if the local copy may be replaced.
     pub reinit_checks: ReinitChecks,
     /// How the daemon was told to end.
-    pub shutdown: Option<Wish>,
+    pub shutdown: Option<RequestedAction>,
     /// When systemd was last told that the daemon is stopping.
     pub told_systemd_at: Moment,
     /// The exit status, once the daemon must end.
@@ -406,7 +419,7 @@ pub struct Requests {
 
 impl Requests {
     /// Starts without requests.
-    pub fn new(inbox: mpsc::Receiver<Asked>, signals: mpsc::Receiver<Signal>) -> Self {
+    pub fn new(inbox: mpsc::Receiver<PendingCommand>, signals: mpsc::Receiver<Signal>) -> Self {
         Self {
             open: BTreeMap::new(),
             next_id: 1,
@@ -423,19 +436,24 @@ impl Requests {
     }
 
     /// The open requests for the next decision, oldest first.
-    pub fn all(&self) -> Vec<Request> {
+    pub fn all(&self) -> Vec<OperatorRequest> {
         self.open.values().map(|(request, _)| request.clone()).collect()
     }
 
     /// Stores a request for the next decision.
-    pub fn add(&mut self, wish: Wish, answer: oneshot::Sender<Reply>) {
-        let request = Request { id: self.next_id, asked: Moment::now(), wish };
+    pub fn add(&mut self, wish: RequestedAction, answer: oneshot::Sender<CommandReply>) {
+        let request = OperatorRequest { id: self.next_id, asked: Moment::now(), wish };
         self.open.insert(request.id, (request, answer));
         self.next_id += 1;
     }
 
     /// Stores a restart that replaces the data directory.
-    fn replace(&mut self, wish: Wish, answer: oneshot::Sender<Reply>, replacement: Replacement) {
+    fn replace(
+        &mut self,
+        wish: RequestedAction,
+        answer: oneshot::Sender<CommandReply>,
+        replacement: Replacement,
+    ) {
         self.replacement = Some((self.next_id, Some(replacement)));
         self.add(wish, answer);
     }
@@ -452,22 +470,22 @@ impl Requests {
     }
 
     /// Removes a request, to answer it.
-    pub fn remove(&mut self, id: u64) -> Option<(Request, oneshot::Sender<Reply>)> {
+    pub fn remove(&mut self, id: u64) -> Option<(OperatorRequest, oneshot::Sender<CommandReply>)> {
         self.open.remove(&id)
     }
 
     /// The quarantine entry that a reinit request wants back.
     pub fn reinit_entry(&self, id: u64) -> Option<String> {
         match &self.open.get(&id)?.0.wish {
-            Wish::Reinitialize { entry, .. } => entry.clone(),
+            RequestedAction::Reinitialize { entry, .. } => entry.clone(),
             _ => None,
         }
     }
 
     /// Stores in a reinit request if the local copy may be replaced.
-    pub fn set_consent(&mut self, id: u64, result: Consent) {
+    pub fn set_consent(&mut self, id: u64, result: ReinitCheck) {
         if let Some((request, _)) = self.open.get_mut(&id)
-            && let Wish::Reinitialize { consent, .. } = &mut request.wish
+            && let RequestedAction::Reinitialize { consent, .. } = &mut request.wish
         {
             *consent = result;
         }
@@ -479,11 +497,11 @@ const PATIENCE: Duration = Duration::from_secs(70);
 
 /// The open checks.
 #[derive(Debug, Default)]
-pub struct ReinitChecks(JoinSet<(u64, Consent)>);
+pub struct ReinitChecks(JoinSet<(u64, ReinitCheck)>);
 
 impl ReinitChecks {
     /// Starts the check for request `id`. `entry` is the quarantine entry that replaces the copy.
-    pub fn seek(&mut self, id: u64, leader: NodeName, entry: Option<String>, context: Context) {
+    pub fn seek(&mut self, id: u64, leader: NodeName, entry: Option<String>, context: JobContext) {
         self.0.spawn(async move {
             let said = match tokio::time::timeout(
                 PATIENCE,
@@ -491,9 +509,9 @@ impl ReinitChecks {
             )
             .await
             {
-                Ok(Ok(())) => Consent::Given,
-                Ok(Err(error)) => Consent::Refused(format!("{error:#}")),
-                Err(_) => Consent::Refused(format!(
+                Ok(Ok(())) => ReinitCheck::Given,
+                Ok(Err(error)) => ReinitCheck::Refused(format!("{error:#}")),
+                Err(_) => ReinitCheck::Refused(format!(
                     "the check if this copy may be removed did not end within {} s; ask again",
                     PATIENCE.as_secs()
                 )),
@@ -503,7 +521,7 @@ impl ReinitChecks {
     }
 
     /// Returns the next result and its request. Pends while no check is open.
-    pub async fn next(&mut self) -> (u64, Consent) {
+    pub async fn next(&mut self) -> (u64, ReinitCheck) {
         loop {
             match self.0.join_next().await {
                 Some(Ok(answer)) => return answer,

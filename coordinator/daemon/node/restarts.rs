@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::command::{Body, Reply, RestartRequest};
+use api::command::{CommandReply, ReplyBody, RestartRequest};
 use api::status::NodeStatus;
 use api::wall_clock;
-use coordinator::{Task, Wish};
+use coordinator::{RequestedAction, Task};
 use dcs::Moment;
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
-use crate::jobs::{Done, JobEffect};
+use crate::jobs::{FinishedJob, JobEffect};
 use crate::node::Node;
 use crate::node::publish::documents::spaced;
 use crate::postgres::Postmaster;
@@ -22,26 +22,26 @@ const LATE: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Returns an immediate restart for the next decision, or stores a scheduled one.
-    pub(crate) fn restart(&mut self, request: RestartRequest) -> Result<Wish, Reply> {
+    pub(crate) fn restart(&mut self, request: RestartRequest) -> Result<RequestedAction, CommandReply> {
         if request.schedule.is_none() {
             return Ok(self.restart_wish(&request));
         }
         if self.config.settings.cluster.pause {
-            return Err(Reply::text(500, "Can't schedule restart in the paused state"));
+            return Err(CommandReply::text(500, "Can't schedule restart in the paused state"));
         }
         if self.requests.scheduled_restart.is_some() {
-            return Err(Reply::text(409, "Another restart is already scheduled"));
+            return Err(CommandReply::text(409, "Another restart is already scheduled"));
         }
         self.requests.scheduled_restart = Some(ScheduledRestart::new(request, self.postmaster_start()));
-        Err(Reply::text(202, "Restart scheduled"))
+        Err(CommandReply::text(202, "Restart scheduled"))
     }
 
     fn postmaster_start(&self) -> Option<f64> {
         self.postgres.instance.look().map(|(_, look)| look.postmaster_start)
     }
 
-    fn restart_wish(&self, request: &RestartRequest) -> Wish {
-        Wish::Restart {
+    fn restart_wish(&self, request: &RestartRequest) -> RequestedAction {
+        RequestedAction::Restart {
             role: request.role.clone(),
             below_version: request.postgres_version.as_ref().map(|(version, _)| *version),
             if_pending: request.restart_pending,
@@ -86,7 +86,7 @@ impl Node {
         let (answer, told) = oneshot::channel();
         self.requests.add(wish, answer);
         self.requests.waiting_clients.spawn(async move {
-            if let Ok(Reply { body: Body::Text(text), .. }) = told.await {
+            if let Ok(CommandReply { body: ReplyBody::Text(text), .. }) = told.await {
                 tracing::info!("the scheduled restart: {text}");
             }
         });
@@ -94,7 +94,7 @@ impl Node {
 
     /// Answers the client when the job of a restart has ended. If the server is still starting, the
     /// answer waits.
-    pub(crate) fn restarted(&mut self, done: &Done) {
+    pub(crate) fn restarted(&mut self, done: &FinishedJob) {
         let Task::Restart { request: Some(id), timeout, .. } = &done.task else { return };
         let replaces = self.requests.is_replacement(*id);
         if replaces {
@@ -109,10 +109,10 @@ impl Node {
                 self.requests.waiting_clients.spawn(tell(answer, outcome));
                 return;
             }
-            Ok(JobEffect::Kept(why)) => Reply::text(503, format!("not restarted: {why}")),
-            Ok(_) => Reply::text(200, "restarted successfully"),
-            Err(error) if replaces => Reply::text(503, format!("{error:#}")),
-            Err(_) => Reply::text(503, "restart failed"),
+            Ok(JobEffect::Kept(why)) => CommandReply::text(503, format!("not restarted: {why}")),
+            Ok(_) => CommandReply::text(200, "restarted successfully"),
+            Err(error) if replaces => CommandReply::text(503, format!("{error:#}")),
+            Err(_) => CommandReply::text(503, "restart failed"),
         };
         // The client may have closed the connection.
         let _ = answer.send(reply);
@@ -126,7 +126,7 @@ impl Node {
 }
 
 /// Sends the result of the start, unless the client closes the connection.
-async fn tell(mut answer: oneshot::Sender<Reply>, outcome: impl Future<Output = Reply>) {
+async fn tell(mut answer: oneshot::Sender<CommandReply>, outcome: impl Future<Output = CommandReply>) {
     let reply = tokio::select! {
         reply = outcome => reply,
         () = answer.closed() => return,
@@ -141,15 +141,15 @@ async fn outcome(
     server: Arc<Postmaster>,
     mut told: watch::Receiver<Arc<NodeStatus>>,
     until: Moment,
-) -> Reply {
+) -> CommandReply {
     let begun = Moment::now();
     let answers =
         async { told.wait_for(|status| status.server.is_some() && status.looked > begun).await.is_ok() };
     tokio::select! {
         biased;
-        () = server.exited() => Reply::text(503, "restart failed"),
-        true = answers => Reply::text(200, "restarted successfully"),
-        () = tokio::time::sleep(begun.until(until)) => Reply::text(503, "postgres is still starting"),
+        () = server.exited() => CommandReply::text(503, "restart failed"),
+        true = answers => CommandReply::text(200, "restarted successfully"),
+        () = tokio::time::sleep(begun.until(until)) => CommandReply::text(503, "postgres is still starting"),
     }
 }
 

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use config::{NodeName, SmokeTest as Setting};
+use config::{NodeName, SmokeTestConfig};
 use dcs::{Failover, Moment};
 use tokio::task::JoinSet;
 
-use crate::jobs::Context;
+use crate::jobs::JobContext;
 use crate::log;
 use crate::node::Node;
 use crate::os::operator_command;
-use crate::postgres::query::{Session, Terms};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
 /// How long the old primary is asked to lead again. Without it, clients must use this server.
 const GO_BACK: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const AGAIN: Duration = Duration::from_secs(3);
 
 /// How far the test is.
 #[derive(Debug, Default, PartialEq, Eq)]
-enum State {
+enum SmokeTestState {
     /// There is nothing to test. Clients may come.
     #[default]
     Idle,
@@ -35,7 +35,7 @@ enum State {
 /// The test of a new primary.
 #[derive(Debug, Default)]
 pub struct SmokeTest {
-    state: State,
+    state: SmokeTestState,
     work: JoinSet<Result<(), String>>,
 }
 
@@ -43,9 +43,11 @@ impl SmokeTest {
     /// Why clients must not come yet. Empty if they may.
     pub fn untested(&self) -> String {
         match &self.state {
-            State::Idle => String::new(),
-            State::Due(_) | State::Runs(_) => "the smoke test has not passed yet".to_owned(),
-            State::Failed { former, why, .. } => {
+            SmokeTestState::Idle => String::new(),
+            SmokeTestState::Due(_) | SmokeTestState::Runs(_) => {
+                "the smoke test has not passed yet".to_owned()
+            }
+            SmokeTestState::Failed { former, why, .. } => {
                 format!("the smoke test failed ({why}), and {former} is asked to lead again")
             }
         }
@@ -53,7 +55,7 @@ impl SmokeTest {
 
     /// Returns true if clients must wait.
     pub fn holds_clients(&self) -> bool {
-        self.state != State::Idle
+        self.state != SmokeTestState::Idle
     }
 
     /// Returns when the test has ended. Pends while none runs.
@@ -62,23 +64,23 @@ impl SmokeTest {
             Some(done) => done.map_err(|error| error.to_string()).flatten(),
             None => return std::future::pending().await,
         };
-        let State::Runs(former) = &self.state else { return };
+        let SmokeTestState::Runs(former) = &self.state else { return };
         self.state = match done {
             Ok(()) => {
                 tracing::info!("the smoke test has passed: clients may come");
-                State::Idle
+                SmokeTestState::Idle
             }
             Err(why) => {
                 tracing::error!("the smoke test failed, so {former} should lead again: {why}");
                 let now = Moment::now();
-                State::Failed { former: former.clone(), why, until: now + GO_BACK, again: now }
+                SmokeTestState::Failed { former: former.clone(), why, until: now + GO_BACK, again: now }
             }
         };
     }
 
     fn end(&mut self) {
         self.work.abort_all();
-        self.state = State::Idle;
+        self.state = SmokeTestState::Idle;
     }
 }
 
@@ -95,14 +97,14 @@ impl Node {
         let tests = self.config.settings.postgres.hooks.smoke_test.is_some()
             && self.config.settings.cluster.standby_cluster.is_none();
         if let Some(former) = former.filter(|_| tests) {
-            self.smoke_test.state = State::Due(former);
+            self.smoke_test.state = SmokeTestState::Due(former);
         }
     }
 
     /// Begins the test when Postgres takes writes, and asks the old primary to lead again after a
     /// failure.
     pub(crate) fn go_on_with_smoke_test(&mut self, takes_writes: bool) {
-        if self.smoke_test.state == State::Idle {
+        if self.smoke_test.state == SmokeTestState::Idle {
             return;
         }
         if self.lease.state.borrow().leading().is_none() {
@@ -110,15 +112,15 @@ impl Node {
         }
         let context = self.context();
         match &mut self.smoke_test.state {
-            State::Due(former) if takes_writes => {
+            SmokeTestState::Due(former) if takes_writes => {
                 let Some(setting) = context.settings.postgres.hooks.smoke_test.clone() else {
                     return self.smoke_test.end();
                 };
                 tracing::info!("the smoke test begins");
-                self.smoke_test.state = State::Runs(former.clone());
+                self.smoke_test.state = SmokeTestState::Runs(former.clone());
                 self.smoke_test.work.spawn(async move { run(&setting, &context).await });
             }
-            State::Failed { former, why, until, again } => {
+            SmokeTestState::Failed { former, why, until, again } => {
                 let now = Moment::now();
                 if now >= *until {
                     tracing::error!(
@@ -149,7 +151,7 @@ impl Node {
 }
 
 /// Asks for a switchover, unless a request is there already. A failed write is repeated later.
-async fn ask(context: &Context, request: &Failover) -> Result<(), String> {
+async fn ask(context: &JobContext, request: &Failover) -> Result<(), String> {
     let open = context.view.failover.as_ref();
     if open.is_some_and(|open| open.value == *request) {
         return Ok(());
@@ -159,7 +161,7 @@ async fn ask(context: &Context, request: &Failover) -> Result<(), String> {
 }
 
 /// Runs the command and the SQL. Both must succeed within the time limit.
-async fn run(setting: &Setting, context: &Context) -> Result<(), String> {
+async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), String> {
     let server = context.settings.local();
     if let Some(line) = &setting.command {
         let program = operator_command::program("matriarch.smoke_test.command", line);
@@ -168,8 +170,8 @@ async fn run(setting: &Setting, context: &Context) -> Result<(), String> {
         program.succeed(setting.timeout).await.map_err(|error| error.to_string())?;
     }
     let Some(sql) = &setting.sql else { return Ok(()) };
-    let terms = Terms { statement_timeout: setting.timeout, ..Terms::default() };
-    let session = Session::open(&server, terms).await.map_err(|error| error.to_string())?;
+    let terms = SessionTimeouts { statement_timeout: setting.timeout, ..SessionTimeouts::default() };
+    let session = PostgresSession::open(&server, terms).await.map_err(|error| error.to_string())?;
     let rows = session.simple_within(sql, setting.timeout).await.map_err(|error| error.to_string())?;
     let first = rows.first().and_then(|row| row.first());
     match first {

@@ -10,9 +10,9 @@ use api::statistics::Statistics;
 use dcs::Moment;
 use tokio::task::JoinSet;
 
-use crate::jobs::Context;
-use crate::postgres::query::{QueryError, Session, Terms};
-use crate::postgres::{Target, off_loop};
+use crate::jobs::JobContext;
+use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use crate::postgres::{ConnectTarget, off_loop};
 
 /// Time between two readings.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ impl StatisticsReader {
     }
 
     /// Begins a reading. A slow one is not repeated before it has ended.
-    pub fn begin(&mut self, context: Context) {
+    pub fn begin(&mut self, context: JobContext) {
         let now = Moment::now();
         self.due = now + PAUSE;
         if !self.reading.is_empty() {
@@ -91,7 +91,7 @@ impl StatisticsReader {
 }
 
 /// Reads all values. Values that cannot be read now are left out.
-async fn read(context: &Context, last: &Statistics, counts_rows: bool) -> Statistics {
+async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Statistics {
     let data_dir = context.settings.paths.data_dir.clone();
     let disks = off_loop(move || Ok(disks(&data_dir))).await.unwrap_or_default();
     let mut read = Statistics { disks, rows: last.rows.clone(), ..Statistics::default() };
@@ -109,7 +109,7 @@ fn number(value: Option<&Option<String>>) -> u64 {
     value.and_then(Option::as_ref).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-async fn server(session: &Session, read: &mut Statistics) -> Result<(), QueryError> {
+async fn server(session: &PostgresSession, read: &mut Statistics) -> Result<(), QueryError> {
     for row in session.simple(SERVER).await? {
         read.connections = number(row.first());
         read.connections_max = number(row.get(1));
@@ -123,13 +123,16 @@ async fn server(session: &Session, read: &mut Statistics) -> Result<(), QueryErr
 }
 
 /// Returns the live and dead rows of each database.
-async fn rows(session: &Session, target: &Target) -> Result<BTreeMap<String, (u64, u64)>, QueryError> {
+async fn rows(
+    session: &PostgresSession,
+    target: &ConnectTarget,
+) -> Result<BTreeMap<String, (u64, u64)>, QueryError> {
     let mut rows = BTreeMap::new();
     let names = session.simple(NAMES).await?.into_iter().filter_map(|row| row.into_iter().next().flatten());
     for database in names.take(DATABASES) {
-        let target = Target { database: database.clone(), ..target.clone() };
+        let target = ConnectTarget { database: database.clone(), ..target.clone() };
         // A database may refuse connections, or be dropped in the meantime.
-        let Ok(there) = Session::open(&target, Terms::default()).await else { continue };
+        let Ok(there) = PostgresSession::open(&target, SessionTimeouts::default()).await else { continue };
         if let Some(row) = there.simple(ROWS).await.unwrap_or_default().first() {
             rows.insert(database, (number(row.first()), number(row.get(1))));
         }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use coordinator::SyncWrites;
-use dcs::{ClusterView, Epoch, Guarded, Moment, Revision, StoreError, SyncState};
+use dcs::{ClusterView, Epoch, GuardedWrite, Moment, Revision, StoreError, SyncState};
 
 use crate::node::Node;
 use crate::postgres::conf::{self, STANDBY_NAMES};
 use crate::postgres::start_stop;
-use crate::postgres::status_query::{Receiver, ServerStatus};
+use crate::postgres::status_query::{ServerStatus, WalReceiverRow};
 
 /// How long the server may need to apply a new list.
 const IN_FORCE: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ impl Node {
         let (Some(key), Some(look)) = (&view.leader, standby) else { return Epoch(0) };
         let followed = self.upstream().filter(|upstream| upstream.member.as_ref() == Some(&key.name));
         // The settings may have changed before the WAL receiver restarted.
-        let is_leaders = |receiver: &Receiver| {
+        let is_leaders = |receiver: &WalReceiverRow| {
             let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
             followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
         };
@@ -67,7 +67,7 @@ impl Node {
             (None, guard) => self.store.dcs.delete_sync(guard.unwrap_or_default()).await,
         };
         match done {
-            Ok(Guarded::Written(revision)) => {
+            Ok(GuardedWrite::Written(revision)) => {
                 self.store.sync_writes = SyncWrites { written: Some(revision), ..SyncWrites::default() };
                 if let Some(sync) = sync {
                     let names: Vec<&str> = sync.standbys.iter().map(String::as_str).collect();
@@ -78,7 +78,7 @@ impl Node {
             }
             // The store refused this write, so any earlier write is also decided: it failed, or it
             // changed the record.
-            Ok(Guarded::Refused(at)) => {
+            Ok(GuardedWrite::Refused(at)) => {
                 (self.store.sync_writes.doubtful, self.store.sync_writes.refused) = (false, Some(at));
                 bail!("another node has changed the record meanwhile")
             }

@@ -16,8 +16,8 @@ use crate::node::Node;
 use crate::node::decisions::SavedMemory;
 use crate::os::program::Program;
 use crate::postgres::initdb::{identifier, literal};
-use crate::postgres::query::{QueryError, Session, Terms};
-use crate::postgres::{Conninfo, Paths, Target, conf, initdb, off_loop, parameters, process};
+use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Conninfo, Paths, conf, initdb, off_loop, parameters, process};
 use crate::settings::{Settings, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// have to be stopped, because another member can be leader now.
 pub fn is_new(paths: &Paths, scope: &str) -> bool {
     // If this cannot be determined, the server counts as managed.
-    let runs = matches!(process::find(paths), Ok(process::Found::Running(_)));
+    let runs = matches!(process::find(paths), Ok(process::FoundProcesses::Running(_)));
     let led = || {
         let saved = SavedMemory::load(paths, scope);
         saved.unreadable.is_some() || saved.memory().store.known.led.is_some()
@@ -61,16 +61,16 @@ impl Takeover {
     }
 
     /// The state for decisions.
-    pub fn state(&self) -> Option<coordinator::Takeover> {
+    pub fn state(&self) -> Option<coordinator::TakeoverState> {
         let obstacle = match &self.found {
             None => Some("its logins are tried first".to_owned()),
             Some(found) => (!found.is_empty()).then(|| found.join("; ")),
         };
-        self.pending.then_some(coordinator::Takeover { obstacle })
+        self.pending.then_some(coordinator::TakeoverState { obstacle })
     }
 
     /// Starts the tests again, because the settings have changed.
-    pub fn afresh(&mut self) {
+    pub fn restart_checks(&mut self) {
         (self.trying, self.again) = (JoinSet::new(), Moment::default());
     }
 
@@ -156,7 +156,7 @@ pub struct LoginProblems {
 }
 
 /// The attributes of a role.
-struct Role {
+struct RoleAttributes {
     login: bool,
     replication: bool,
 }
@@ -164,8 +164,8 @@ struct Role {
 /// Tests each login in the way the cluster uses it.
 pub async fn examine(settings: &Settings) -> LoginProblems {
     let mut found = LoginProblems::default();
-    found.obstacles.extend(parameters::misfit(&settings.paths, settings.version));
-    let session = match Session::open(&settings.local(), Terms::default()).await {
+    found.obstacles.extend(parameters::version_mismatch(&settings.paths, settings.version));
+    let session = match PostgresSession::open(&settings.local(), SessionTimeouts::default()).await {
         Ok(session) => session,
         Err(error) => {
             found.obstacles.push(no_session(settings, &error));
@@ -200,7 +200,7 @@ fn wrong_password(key: &str, role: &str, why: &str) -> String {
 
 async fn with_session(
     settings: &Settings,
-    session: &Session,
+    session: &PostgresSession,
     found: &mut LoginProblems,
 ) -> Result<(), QueryError> {
     let postgresql = &settings.node.postgresql;
@@ -248,7 +248,11 @@ async fn with_session(
         None => found.advice.push(missing(other, "LOGIN")),
         Some(_) => {
             let address = &settings.server.address;
-            let tried = Session::open(&settings.remote(&address.host, address.port), Terms::default()).await;
+            let tried = PostgresSession::open(
+                &settings.remote(&address.host, address.port),
+                SessionTimeouts::default(),
+            )
+            .await;
             let refused = tried.err().and_then(|error| error.refused_login());
             // Ignore refusals by `pg_hba.conf`, because other members connect from other addresses.
             let refused = refused.filter(|why| !why.contains("pg_hba.conf"));
@@ -275,7 +279,7 @@ fn missing(role: &Credentials, rights: &str) -> String {
     )
 }
 
-async fn role(session: &Session, name: &str) -> Result<Option<Role>, QueryError> {
+async fn role(session: &PostgresSession, name: &str) -> Result<Option<RoleAttributes>, QueryError> {
     let rows = session
         .simple(&format!(
             "SELECT rolcanlogin, rolreplication OR rolsuper FROM pg_catalog.pg_roles WHERE rolname = {}",
@@ -284,10 +288,10 @@ async fn role(session: &Session, name: &str) -> Result<Option<Role>, QueryError>
         .await?;
     let is =
         |row: &[Option<String>], at: usize| row.get(at).is_some_and(|value| value.as_deref() == Some("t"));
-    Ok(rows.first().map(|row| Role { login: is(row, 0), replication: is(row, 1) }))
+    Ok(rows.first().map(|row| RoleAttributes { login: is(row, 0), replication: is(row, 1) }))
 }
 
-async fn replicates_over_network(session: &Session, name: &str) -> Result<bool, QueryError> {
+async fn replicates_over_network(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
     let rows = session
         .simple(&format!(
             "SELECT 1 FROM pg_catalog.pg_hba_file_rules WHERE type <> 'local' AND auth_method <> 'reject' \
@@ -303,7 +307,7 @@ async fn replicates_over_network(session: &Session, name: &str) -> Result<bool, 
 /// unknown.
 async fn refused_replication(settings: &Settings) -> Option<String> {
     let address = &settings.server.address;
-    let target: Target = settings.source(&address.host, address.port);
+    let target: ConnectTarget = settings.source(&address.host, address.port);
     let info = Conninfo::to(&target, None).with("connect_timeout", "3").text(settings.version);
     let mut program = Program::new(settings.paths.program("pg_receivewal"))
         .args(["--drop-slot", "--no-password"])
@@ -330,7 +334,7 @@ fn refusal(said: &str) -> Option<&str> {
 /// Creates missing roles of the configuration on a primary. Existing roles are not changed.
 pub async fn complete(settings: &Settings) {
     let made = async {
-        let session = Session::open(&settings.local(), Terms::default()).await?;
+        let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?;
         if session.is_in_recovery().await? {
             return Ok(());
         }

@@ -12,8 +12,8 @@ use dcs::{ClusterView, Epoch, HistoryRow, Lsn, Moment, Timeline};
 use tokio::task::JoinSet;
 
 use crate::log::RateLimit;
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::{Paths, Target, replication};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Paths, replication};
 
 /// Start of the reason in rows of timelines that the leader has skipped.
 const LEFT_OUT: &str = "left out";
@@ -22,13 +22,13 @@ const LEFT_OUT: &str = "left out";
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The leader whose history is to be read.
-pub struct Question {
+pub struct HistoryRequest {
     /// Name of the leader.
     pub member: NodeName,
     /// Its epoch.
     pub epoch: Epoch,
     /// Its server, with the rewind user or the superuser.
-    pub target: Target,
+    pub target: ConnectTarget,
     /// History from the store, used if the server allows only replication connections.
     pub recorded: Option<LeaderHistory>,
 }
@@ -42,7 +42,7 @@ pub struct HistoryReader {
 
 impl HistoryReader {
     /// Starts a read and cancels the previous one.
-    pub fn begin(&mut self, question: Question) {
+    pub fn begin(&mut self, question: HistoryRequest) {
         self.under_way.abort_all();
         self.under_way.spawn(async move {
             let read = tokio::time::timeout(PATIENCE, read(&question)).await;
@@ -87,8 +87,11 @@ pub fn recorded(view: &ClusterView, member: &NodeName) -> Option<LeaderHistory> 
     })
 }
 
-async fn read(question: &Question) -> anyhow::Result<LeaderHistory> {
-    let session = match (Session::open(&question.target, Terms::default()).await, &question.recorded) {
+async fn read(question: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
+    let session = match (
+        PostgresSession::open(&question.target, SessionTimeouts::default()).await,
+        &question.recorded,
+    ) {
         (Err(error), Some(recorded)) if error.refused_login().is_some() => {
             tracing::warn!(
                 "the history of {} is taken from the store; pg_rewind and matriarchctl reinit need this login, which pg_hba.conf \

@@ -33,8 +33,11 @@ impl Node {
     /// can step down in time.
     pub(crate) fn next_look(&self) -> Moment {
         // The lease thread renews only if the loop has completed a cycle within `ttl`.
-        let pulse =
-            self.postgres.instance.pulse(self.commits_wait()).min(self.config.settings.cluster.ttl / 2);
+        let pulse = self
+            .postgres
+            .instance
+            .check_interval(self.commits_wait())
+            .min(self.config.settings.cluster.ttl / 2);
         let look = self.wakeup.at.min(Moment::now().in_step(pulse));
         self.lease.state.borrow().leading().map_or(look, |held| look.min(held.soft))
     }

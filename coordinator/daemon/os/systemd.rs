@@ -18,7 +18,7 @@ pub const STILL: Duration = Duration::from_secs(20);
 
 /// The states for systemd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Word {
+pub enum SystemdState {
     /// The node runs, or has reloaded its configuration.
     Ready,
     /// The node reloads its configuration.
@@ -29,7 +29,7 @@ pub enum Word {
 }
 
 /// Notifies systemd, if it has started the daemon with `NOTIFY_SOCKET`.
-pub fn tell(word: Word) {
+pub fn tell(word: SystemdState) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
         && let Err(error) = send(&socket, word)
     {
@@ -37,12 +37,12 @@ pub fn tell(word: Word) {
     }
 }
 
-fn send(socket: &OsString, word: Word) -> std::io::Result<()> {
+fn send(socket: &OsString, word: SystemdState) -> std::io::Result<()> {
     let text = match word {
-        Word::Ready => "READY=1".to_owned(),
+        SystemdState::Ready => "READY=1".to_owned(),
         // systemd needs the time of the reload (Type=notify-reload).
-        Word::Reloading => format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_usec()),
-        Word::Stopping => format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()),
+        SystemdState::Reloading => format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_usec()),
+        SystemdState::Stopping => format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()),
     };
     let to = UnixDatagram::unbound()?;
     to.set_nonblocking(true)?;
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_hears_each_word() {
+    fn systemd_receives_each_state() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let by_path = UnixDatagram::bind(&path).unwrap();
@@ -114,10 +114,10 @@ mod tests {
                 let length = hears.recv(&mut text).unwrap();
                 String::from_utf8(text[..length].to_vec()).unwrap()
             };
-            assert_eq!(heard(Word::Ready), "READY=1");
-            assert!(heard(Word::Reloading).starts_with("RELOADING=1\nMONOTONIC_USEC="));
-            assert_eq!(heard(Word::Stopping), "STOPPING=1\nEXTEND_TIMEOUT_USEC=120000000");
+            assert_eq!(heard(SystemdState::Ready), "READY=1");
+            assert!(heard(SystemdState::Reloading).starts_with("RELOADING=1\nMONOTONIC_USEC="));
+            assert_eq!(heard(SystemdState::Stopping), "STOPPING=1\nEXTEND_TIMEOUT_USEC=120000000");
         }
-        assert!(send(&"/no/such/socket".into(), Word::Ready).is_err());
+        assert!(send(&"/no/such/socket".into(), SystemdState::Ready).is_err());
     }
 }

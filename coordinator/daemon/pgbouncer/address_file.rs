@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dcs::Seen;
+use dcs::WatchedView;
 use tokio::sync::watch;
 
 use crate::log::retries::Retries;
@@ -19,7 +19,7 @@ const MODE: u32 = 0o640;
 pub async fn keep(
     file: PathBuf,
     databases: BTreeMap<String, String>,
-    mut seen: watch::Receiver<Seen>,
+    mut seen: watch::Receiver<WatchedView>,
     retries: Retries,
 ) {
     let what = format!("write {} for PgBouncer", file.display());
@@ -44,7 +44,7 @@ pub async fn keep(
 }
 
 /// Host and port of the leader's server.
-fn leader(seen: &Seen) -> Option<(String, u16)> {
+fn leader(seen: &WatchedView) -> Option<(String, u16)> {
     let view = seen.view.as_ref()?;
     let member = view.members.get(&view.leader.as_ref()?.name)?;
     coordinator::address(member.conn_url.as_deref()?)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use config::{Address, PgBouncer};
+use config::{Address, PgBouncerConfig};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::postgres::query::{QueryError, open_console};
-use crate::postgres::{Login, Target};
+use crate::postgres::{ConnectTarget, PostgresLogin};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -37,12 +37,12 @@ pub struct Console {
 
 impl Console {
     /// Connects to one console.
-    pub async fn open(config: &PgBouncer, address: &Address) -> Result<Self, ConsoleError> {
-        let target = Target {
+    pub async fn open(config: &PgBouncerConfig, address: &Address) -> Result<Self, ConsoleError> {
+        let target = ConnectTarget {
             host: address.host.clone(),
             port: address.port,
             database: "pgbouncer".to_owned(),
-            login: Login {
+            login: PostgresLogin {
                 user: config.username.clone(),
                 password: config.password.clone(),
                 options: config.tls.clone(),
@@ -84,7 +84,11 @@ impl Console {
 
     /// Runs a command for each database of the cluster. Returns what PgBouncer refused, but not what
     /// was in that state already.
-    pub async fn run_for_each(&self, command: &str, config: &PgBouncer) -> Result<Vec<String>, ConsoleError> {
+    pub async fn run_for_each(
+        &self,
+        command: &str,
+        config: &PgBouncerConfig,
+    ) -> Result<Vec<String>, ConsoleError> {
         let mut refused = Vec::new();
         for command in for_each_database(command, config) {
             match self.run(&command).await {
@@ -109,7 +113,7 @@ impl Console {
         &self,
         command: &str,
         columns: &[&str],
-        config: &PgBouncer,
+        config: &PgBouncerConfig,
     ) -> Result<u64, ConsoleError> {
         let rows = self.run(command).await?;
         let ours = rows.iter().filter(|row| row.get("database").is_some_and(|name| is_ours(name, config)));
@@ -118,7 +122,7 @@ impl Console {
     }
 
     /// True if a database of this cluster is paused, or all databases are.
-    pub async fn is_paused(&self, config: &PgBouncer) -> Result<bool, ConsoleError> {
+    pub async fn is_paused(&self, config: &PgBouncerConfig) -> Result<bool, ConsoleError> {
         let rows = self.run("SHOW DATABASES").await?;
         let paused = |row: &SimpleQueryRow| {
             row.get("paused") == Some("1") && row.get("name").is_some_and(|name| is_ours(name, config))
@@ -137,7 +141,7 @@ impl Console {
     }
 
     /// Returns the databases of this cluster with `pool_mode = session`.
-    pub async fn pooled_by_session(&self, config: &PgBouncer) -> Result<Vec<String>, ConsoleError> {
+    pub async fn pooled_by_session(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
         let usual = self.setting("pool_mode").await?;
         let rows = self.run("SHOW DATABASES").await?;
         let mode = |name: &str| {
@@ -160,7 +164,7 @@ impl Console {
 }
 
 /// True if this database leads to this cluster. One of the names is the console itself.
-fn is_ours(database: &str, config: &PgBouncer) -> bool {
+fn is_ours(database: &str, config: &PgBouncerConfig) -> bool {
     match config.databases.is_empty() {
         true => database != "pgbouncer",
         false => config.databases.contains_key(database),
@@ -168,7 +172,7 @@ fn is_ours(database: &str, config: &PgBouncer) -> bool {
 }
 
 /// Returns the command for each database of the cluster, or for all databases together.
-pub fn for_each_database(command: &str, config: &PgBouncer) -> Vec<String> {
+pub fn for_each_database(command: &str, config: &PgBouncerConfig) -> Vec<String> {
     match config.databases.is_empty() {
         true => vec![command.to_owned()],
         false => config.databases.keys().map(|name| with_name(command, name)).collect(),

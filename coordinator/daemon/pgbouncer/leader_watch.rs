@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use config::NodeName;
-use dcs::Seen;
+use dcs::WatchedView;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::State;
+use super::PgBouncerState;
 use crate::os::url::rest_address;
 
 /// A connection to the leader's daemon stays open for this time, because it ends with the daemon.
@@ -26,7 +26,7 @@ const AGAIN: Duration = Duration::from_millis(5);
 
 /// Why the leader counts as lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum LeaderLoss {
     /// Its host refuses connections to its daemon and to its Postgres.
     Refused,
     /// Its host does not answer to this member. PgBouncer may still reach it.
@@ -35,7 +35,7 @@ pub enum Loss {
 
 /// The leader that is watched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
+struct WatchedLeader {
     leader: NodeName,
     rest: (String, u16),
     /// Empty if the daemon only speaks TLS.
@@ -45,7 +45,7 @@ struct Target {
 
 /// What became of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Contact {
+enum ConnectionResult {
     Open,
     Closed,
     Refused,
@@ -53,7 +53,7 @@ enum Contact {
 }
 
 /// Notes in `state` whether another member leads and is lost. Runs until the store is closed.
-pub async fn watch_leader(mut seen: watch::Receiver<Seen>, state: watch::Sender<State>) {
+pub async fn watch_leader(mut seen: watch::Receiver<WatchedView>, state: watch::Sender<PgBouncerState>) {
     let mut target = None;
     loop {
         target = next_target(&seen.borrow_and_update(), &state.borrow(), target);
@@ -80,7 +80,11 @@ pub async fn watch_leader(mut seen: watch::Receiver<Seen>, state: watch::Sender<
 }
 
 /// Returns the leader, if that is another member. While there is none, returns the last leader.
-fn next_target(seen: &Seen, state: &State, last: Option<Target>) -> Option<Target> {
+fn next_target(
+    seen: &WatchedView,
+    state: &PgBouncerState,
+    last: Option<WatchedLeader>,
+) -> Option<WatchedLeader> {
     let Some(view) = seen.view.as_ref() else { return last };
     let Some(leader) = view.leader.as_ref().map(|key| key.name.clone()) else { return last };
     let member = view.members.get(&leader)?;
@@ -89,18 +93,21 @@ fn next_target(seen: &Seen, state: &State, last: Option<Target>) -> Option<Targe
     let question = if url.starts_with("http://") { QUESTION } else { &[] };
     let rest = rest_address(url)?;
     let postgres = coordinator::address(member.conn_url.as_deref()?)?;
-    is_other.then_some(Target { leader, rest, question, postgres })
+    is_other.then_some(WatchedLeader { leader, rest, question, postgres })
 }
 
-fn note(state: &watch::Sender<State>, loss: Option<Loss>) {
+fn note(state: &watch::Sender<PgBouncerState>, loss: Option<LeaderLoss>) {
     state.send_if_modified(|state| std::mem::replace(&mut state.loss, loss) != loss);
 }
 
-async fn follow(target: &Target, state: &watch::Sender<State>) {
+async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
     loop {
         let loss = lost(target).await;
         note(state, Some(loss));
-        while matches!(contact(&target.postgres, &[], HELD).await, Contact::Refused | Contact::Silent) {
+        while matches!(
+            contact(&target.postgres, &[], HELD).await,
+            ConnectionResult::Refused | ConnectionResult::Silent
+        ) {
             sleep(HELD).await;
         }
         note(state, None);
@@ -109,26 +116,28 @@ async fn follow(target: &Target, state: &watch::Sender<State>) {
 
 /// Returns when the daemon of the leader does not answer, and its Postgres accepts no connection. If
 /// only the daemon has ended, Postgres takes writes until the end of the lease.
-async fn lost(target: &Target) -> Loss {
+async fn lost(target: &WatchedLeader) -> LeaderLoss {
     loop {
-        if contact(&target.rest, target.question, HELD).await == Contact::Open {
+        if contact(&target.rest, target.question, HELD).await == ConnectionResult::Open {
             continue;
         }
         match contact(&target.postgres, &[], POSTGRES_HELD).await {
-            Contact::Open => {}
-            Contact::Closed => sleep(AGAIN).await,
-            Contact::Refused => return Loss::Refused,
-            Contact::Silent => return Loss::Silent,
+            ConnectionResult::Open => {}
+            ConnectionResult::Closed => sleep(AGAIN).await,
+            ConnectionResult::Refused => return LeaderLoss::Refused,
+            ConnectionResult::Silent => return LeaderLoss::Silent,
         }
     }
 }
 
 /// Opens a connection, asks the question, and waits for this time whether the connection ends.
-async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) -> Contact {
+async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) -> ConnectionResult {
     let mut stream = match timeout(CONNECT, TcpStream::connect((host.as_str(), *port))).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => return Contact::Refused,
-        Ok(Err(_)) | Err(_) => return Contact::Silent,
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+            return ConnectionResult::Refused;
+        }
+        Ok(Err(_)) | Err(_) => return ConnectionResult::Silent,
     };
     let mut answer = [0; 1024];
     if !question.is_empty() {
@@ -138,12 +147,12 @@ async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) 
         };
         match timeout(CONNECT, asked).await {
             Ok(Ok(length)) if length > 0 => {}
-            Ok(_) => return Contact::Closed,
-            Err(_) => return Contact::Silent,
+            Ok(_) => return ConnectionResult::Closed,
+            Err(_) => return ConnectionResult::Silent,
         }
     }
     let closed = async { while stream.read(&mut answer).await.is_ok_and(|length| length > 0) {} };
-    if timeout(held, closed).await.is_ok() { Contact::Closed } else { Contact::Open }
+    if timeout(held, closed).await.is_ok() { ConnectionResult::Closed } else { ConnectionResult::Open }
 }
 
 #[cfg(test)]
@@ -160,10 +169,11 @@ mod tests {
         let (rest, postgres) = (open().await, open().await);
         let leader = NodeName::new("n1").unwrap();
         let (rest_address, postgres_address) = (address(&rest), address(&postgres));
-        let target = Target { leader, rest: rest_address, question: QUESTION, postgres: postgres_address };
+        let target =
+            WatchedLeader { leader, rest: rest_address, question: QUESTION, postgres: postgres_address };
         assert!(timeout(CONNECT * 2, lost(&target)).await.is_err(), "Postgres goes on");
         drop(postgres);
-        assert_eq!(lost(&target).await, Loss::Refused);
+        assert_eq!(lost(&target).await, LeaderLoss::Refused);
         let mut daemon = tokio::task::JoinSet::new();
         daemon.spawn(async move {
             let mut open = Vec::new();
@@ -175,6 +185,6 @@ mod tests {
         });
         assert!(timeout(CONNECT * 2, lost(&target)).await.is_err(), "the daemon lets clients wait");
         daemon.shutdown().await;
-        assert_eq!(lost(&target).await, Loss::Refused);
+        assert_eq!(lost(&target).await, LeaderLoss::Refused);
     }
 }

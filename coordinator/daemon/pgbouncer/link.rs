@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use config::{Address, NewAddress, NodeName, PgBouncer};
-use dcs::{Moment, Seen};
+use config::{Address, NewAddress, NodeName, PgBouncerConfig};
+use dcs::{Moment, WatchedView};
 use tokio::sync::watch;
 
 use super::console::{Console, ConsoleError, for_each_database};
-use super::leader_watch::Loss;
+use super::leader_watch::LeaderLoss;
 use super::pause::about_sessions;
-use super::{Server, State};
+use super::{LocalServerRole, PgBouncerState};
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
 use crate::os::operator_command;
@@ -39,17 +39,17 @@ const ASK: Duration = Duration::from_millis(20);
 const LOGIN: &str = "0.1";
 
 /// One PgBouncer, and what it was told.
-pub struct Link {
-    config: PgBouncer,
+pub struct PgBouncerLink {
+    config: PgBouncerConfig,
     address: Address,
     /// The addresses of the other members are in the store.
-    seen: watch::Receiver<Seen>,
+    seen: watch::Receiver<WatchedView>,
     retries: Retries,
     console: Option<Console>,
     /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
     /// they are not paused again for the same reason.
     holds: bool,
-    /// The beginning of the local primary that PgBouncer knows (`State::begun`).
+    /// The beginning of the local primary that PgBouncer knows (`PgBouncerState::begun`).
     told: u64,
     /// When PgBouncer got the address of the local primary.
     led: Moment,
@@ -60,8 +60,13 @@ pub struct Link {
     said: RateLimit,
 }
 
-impl Link {
-    pub fn new(config: PgBouncer, address: Address, seen: watch::Receiver<Seen>, retries: Retries) -> Self {
+impl PgBouncerLink {
+    pub fn new(
+        config: PgBouncerConfig,
+        address: Address,
+        seen: watch::Receiver<WatchedView>,
+        retries: Retries,
+    ) -> Self {
         Self {
             config,
             address,
@@ -80,14 +85,14 @@ impl Link {
     /// Follows the state of the local server until the settings change.
     pub async fn follow(
         mut self,
-        mut state: watch::Receiver<State>,
+        mut state: watch::Receiver<PgBouncerState>,
         unpaused: watch::Sender<BTreeSet<String>>,
     ) {
         let what = format!("lead the clients of PgBouncer at {} to the primary", self.address);
         loop {
             let now = state.borrow_and_update().clone();
             let done = self.step(&now, &state).await;
-            if now.server == Server::Soon {
+            if now.server == LocalServerRole::Soon {
                 unpaused.send_if_modified(|consoles| consoles.remove(&self.address.to_string()));
             }
             match &done {
@@ -99,7 +104,7 @@ impl Link {
                 }
             }
             let again = match done {
-                Err(_) if now.server == Server::Other && now.loss.is_none() => TEST_AGAIN,
+                Err(_) if now.server == LocalServerRole::Other && now.loss.is_none() => TEST_AGAIN,
                 Err(_) => AGAIN,
                 Ok(()) => self.next_look(&now),
             };
@@ -118,28 +123,33 @@ impl Link {
     }
 
     /// Does what the state of the servers needs. After an error the connection is closed.
-    async fn step(&mut self, now: &State, state: &watch::Receiver<State>) -> anyhow::Result<()> {
+    async fn step(
+        &mut self,
+        now: &PgBouncerState,
+        state: &watch::Receiver<PgBouncerState>,
+    ) -> anyhow::Result<()> {
         let Some((name, own)) = &now.me else { return Ok(()) };
         let (console, is_new) = match self.console.take() {
             Some(console) => (console, false),
             None => (Console::open(&self.config, &self.address).await?, true),
         };
         if now.must_wait() {
-            let is_sure = now.server == Server::Soon || now.loss == Some(Loss::Refused);
+            let is_sure = now.server == LocalServerRole::Soon || now.loss == Some(LeaderLoss::Refused);
             if !self.holds && (is_sure || !self.is_served(&console, state.clone()).await?) {
                 self.console = Some(self.hold(console).await?);
                 return Ok(());
             }
-        } else if now.server == Server::Other {
+        } else if now.server == LocalServerRole::Other {
             self.holds = false;
         }
         // A PgBouncer that was restarted may have an old address again.
-        if now.server == Server::Primary
+        if now.server == LocalServerRole::Primary
             && (self.told != now.begun || is_new && self.leads_elsewhere(&console, name).await?.is_some())
         {
             self.lead(&console, name, own).await?;
             // If the server is about to stop, its clients must go on waiting.
-            let still = |state: &State| state.begun == now.begun && state.server == Server::Primary;
+            let still =
+                |state: &PgBouncerState| state.begun == now.begun && state.server == LocalServerRole::Primary;
             if still(&state.borrow()) {
                 self.resume(&console).await?;
                 (self.told, self.holds, self.led) = (now.begun, false, Moment::now());
@@ -181,7 +191,7 @@ impl Link {
     async fn is_served(
         &self,
         console: &Console,
-        mut state: watch::Receiver<State>,
+        mut state: watch::Receiver<PgBouncerState>,
     ) -> Result<bool, ConsoleError> {
         let before = console.sum("SHOW STATS_TOTALS", &["xact_count"], &self.config).await?;
         tokio::select! {
@@ -273,22 +283,22 @@ impl Link {
 
     /// True if the local server has just begun to take writes. Another member may then ask for a pause
     /// too late, because it has only seen that the old leader is lost.
-    fn is_new_primary(&self, now: &State) -> bool {
-        now.server == Server::Primary && Moment::now().since(self.led) < LOOK
+    fn is_new_primary(&self, now: &PgBouncerState) -> bool {
+        now.server == LocalServerRole::Primary && Moment::now().since(self.led) < LOOK
     }
 
     /// Returns when the present pause must end.
-    fn limit(&self, now: &State) -> Option<Moment> {
+    fn limit(&self, now: &PgBouncerState) -> Option<Moment> {
         let limit = match now.server {
-            Server::Primary if self.is_new_primary(now) => Duration::ZERO,
-            Server::Primary => LOOK,
+            LocalServerRole::Primary if self.is_new_primary(now) => Duration::ZERO,
+            LocalServerRole::Primary => LOOK,
             _ => self.config.pause_timeout,
         };
         self.paused.map(|since| since + limit)
     }
 
     /// Returns when to look at PgBouncer again.
-    fn next_look(&self, now: &State) -> Duration {
+    fn next_look(&self, now: &PgBouncerState) -> Duration {
         // If clients do not wait yet, PgBouncer still reaches a leader that this member does not.
         let is_soon = self.is_new_primary(now) || now.must_wait() && !self.holds;
         let limit = self.limit(now).map_or(LOOK, |at| Moment::now().until(at));
@@ -298,7 +308,11 @@ impl Link {
     /// Ends a pause that lasts too long. A former leader that was frozen may have asked for it too late,
     /// or the new leader cannot reach this PgBouncer. Also sets PgBouncer's own delay after refused
     /// logins again.
-    async fn look(&mut self, console: &Console, state: &watch::Receiver<State>) -> anyhow::Result<()> {
+    async fn look(
+        &mut self,
+        console: &Console,
+        state: &watch::Receiver<PgBouncerState>,
+    ) -> anyhow::Result<()> {
         if let Some((_, usual)) = self.restore.take_if(|(at, _)| *at <= Moment::now()) {
             console.run(&format!("SET server_login_retry = '{usual}'")).await?;
         }
@@ -308,7 +322,7 @@ impl Link {
         if self.limit(&now).is_none_or(|at| Moment::now() < at) {
             return Ok(());
         }
-        if now.server == Server::Primary {
+        if now.server == LocalServerRole::Primary {
             tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
         } else {
             let limit = self.config.pause_timeout;
@@ -337,7 +351,7 @@ impl Link {
 }
 
 /// The leader and the address of its server.
-fn leader(seen: &Seen) -> Option<(NodeName, Address)> {
+fn leader(seen: &WatchedView) -> Option<(NodeName, Address)> {
     let view = seen.view.as_ref()?;
     let name = view.leader.as_ref()?.name.clone();
     let (host, port) = coordinator::address(view.members.get(&name)?.conn_url.as_deref()?)?;
@@ -345,7 +359,7 @@ fn leader(seen: &Seen) -> Option<(NodeName, Address)> {
 }
 
 /// Host and port of the other members' servers.
-fn other_servers(seen: &Seen, me: &NodeName) -> Vec<(String, u16)> {
+fn other_servers(seen: &WatchedView, me: &NodeName) -> Vec<(String, u16)> {
     let members = seen.view.iter().flat_map(|view| &view.members);
     members
         .filter(|(name, _)| *name != me)

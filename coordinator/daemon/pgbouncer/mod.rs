@@ -15,23 +15,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::status::{NodeStatus, PostgresState, Role};
-use config::{Address, NewAddress, NodeName, PgBouncer};
-use dcs::Seen;
+use api::status::{NodeStatus, PostgresRole, PostgresState};
+use config::{Address, NewAddress, NodeName, PgBouncerConfig};
+use dcs::WatchedView;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
 use crate::postgres::Postmaster;
 use crate::settings::Settings;
-use leader_watch::Loss;
-use link::Link;
+use leader_watch::LeaderLoss;
+use link::PgBouncerLink;
 
 pub use pause::OpenTransactions;
 
 /// What the local server is to the clients of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Server {
+enum LocalServerRole {
     /// Not the primary.
     #[default]
     Other,
@@ -45,15 +45,15 @@ enum Server {
 
 /// The state that the tasks for the consoles follow.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct State {
-    config: Option<PgBouncer>,
+struct PgBouncerState {
+    config: Option<PgBouncerConfig>,
     /// Name and address of the local server.
     me: Option<(NodeName, Address)>,
-    server: Server,
+    server: LocalServerRole,
     /// How often the local server has begun to take writes.
     begun: u64,
     /// Another member leads, and cannot be reached.
-    loss: Option<Loss>,
+    loss: Option<LeaderLoss>,
     /// A failed leader is not replaced now, because the cluster is paused or follows another one.
     /// Then clients must not wait for it.
     is_unmanaged: bool,
@@ -61,19 +61,19 @@ struct State {
     ended: Option<u32>,
 }
 
-impl State {
+impl PgBouncerState {
     /// True if there is no primary now, so clients must wait for the next one.
     fn must_wait(&self) -> bool {
         match self.server {
             _ if self.is_unmanaged => false,
-            Server::Soon => true,
-            Server::Other => self.loss.is_some(),
-            Server::Stopping | Server::Primary => false,
+            LocalServerRole::Soon => true,
+            LocalServerRole::Other => self.loss.is_some(),
+            LocalServerRole::Stopping | LocalServerRole::Primary => false,
         }
     }
 
-    fn become_server(&mut self, server: Server) {
-        self.begun += u64::from(server == Server::Primary && self.server != server);
+    fn become_server(&mut self, server: LocalServerRole) {
+        self.begun += u64::from(server == LocalServerRole::Primary && self.server != server);
         self.server = server;
     }
 }
@@ -84,7 +84,7 @@ const PAUSED: Duration = Duration::from_millis(500);
 /// The PgBouncers in front of this cluster. Clones are the same.
 #[derive(Debug, Clone, Default)]
 pub struct PgBouncers {
-    state: watch::Sender<State>,
+    state: watch::Sender<PgBouncerState>,
     /// The consoles that have not yet paused their clients after a crash.
     unpaused: watch::Sender<BTreeSet<String>>,
     postmaster: watch::Sender<Option<Arc<Postmaster>>>,
@@ -119,11 +119,11 @@ impl PgBouncers {
     /// Notes at once that the local primary has ended without a planned stop.
     pub fn crashed(&self) {
         self.state.send_if_modified(|state| {
-            let ends = state.server == Server::Primary && !state.is_unmanaged;
+            let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
             if ends {
                 let consoles = state.config.iter().flat_map(|config| &config.consoles);
                 self.unpaused.send_replace(consoles.map(Address::to_string).collect());
-                state.become_server(Server::Soon);
+                state.become_server(LocalServerRole::Soon);
             }
             ends
         });
@@ -140,7 +140,7 @@ impl PgBouncers {
 
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
     pub fn takes_writes(&self) {
-        self.state.send_modify(|state| state.become_server(Server::Primary));
+        self.state.send_modify(|state| state.become_server(LocalServerRole::Primary));
     }
 
     /// Notices the end of the local postmaster while the main loop may still be busy.
@@ -168,7 +168,7 @@ impl PgBouncers {
     }
 
     /// Runs as long as the daemon, with one task for each console. Changed settings start new tasks.
-    pub async fn run(self, seen: watch::Receiver<Seen>, retries: Retries) {
+    pub async fn run(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
         let mut changes = self.state.subscribe();
         loop {
             let config = changes.borrow_and_update().config.clone();
@@ -177,7 +177,7 @@ impl PgBouncers {
                 tasks.spawn(leader_watch::watch_leader(seen.clone(), self.state.clone()));
                 tasks.spawn(self.clone().notice_crash());
                 for console in config.consoles.clone() {
-                    let link = Link::new(config.clone(), console, seen.clone(), retries.clone());
+                    let link = PgBouncerLink::new(config.clone(), console, seen.clone(), retries.clone());
                     tasks.spawn(link.follow(changes.clone(), self.unpaused.clone()));
                 }
                 if let NewAddress::File(file) = &config.address {
@@ -192,23 +192,23 @@ impl PgBouncers {
 }
 
 /// Returns what the local server is now. A primary that only does not answer stays the primary.
-fn server(status: &NodeStatus, before: Server) -> Server {
+fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
     let state = status.state;
-    let leads = status.lease.is_some() || (status.pause && status.role == Role::Primary);
+    let leads = status.lease.is_some() || (status.pause && status.role == PostgresRole::Primary);
     let stops = matches!(state, PostgresState::Stopping | PostgresState::Restarting);
     let runs = matches!(state, PostgresState::Running | PostgresState::Unknown | PostgresState::Starting);
     match before {
-        _ if !leads || status.standby_cluster => Server::Other,
-        Server::Primary | Server::Stopping if stops => Server::Stopping,
-        _ if status.writable && !stops && status.untested.is_empty() => Server::Primary,
-        Server::Primary if runs => Server::Primary,
-        _ => Server::Soon,
+        _ if !leads || status.standby_cluster => LocalServerRole::Other,
+        LocalServerRole::Primary | LocalServerRole::Stopping if stops => LocalServerRole::Stopping,
+        _ if status.writable && !stops && status.untested.is_empty() => LocalServerRole::Primary,
+        LocalServerRole::Primary if runs => LocalServerRole::Primary,
+        _ => LocalServerRole::Soon,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use api::status::HeldLease;
+    use api::status::LeaseStatus;
     use dcs::{Epoch, Moment};
 
     use super::*;
@@ -216,20 +216,24 @@ mod tests {
     #[test]
     fn a_primary_stays_one_until_it_ends_or_stops() {
         let name = NodeName::new("n1").unwrap();
-        let lease = Some(HeldLease { epoch: Epoch(1), until: Moment::now() });
+        let lease = Some(LeaseStatus { epoch: Epoch(1), until: Moment::now() });
         let status = NodeStatus { lease, writable: true, ..NodeStatus::unknown("demo".to_owned(), name) };
         let silent = NodeStatus { writable: false, ..status.clone() };
         let of = |status: &NodeStatus, state, before| server(&NodeStatus { state, ..status.clone() }, before);
-        assert_eq!(of(&status, PostgresState::Running, Server::Other), Server::Primary);
-        assert_eq!(of(&silent, PostgresState::Unknown, Server::Primary), Server::Primary);
-        assert_eq!(of(&silent, PostgresState::Crashed, Server::Primary), Server::Soon);
-        assert_eq!(of(&silent, PostgresState::Starting, Server::Soon), Server::Soon);
-        assert_eq!(of(&status, PostgresState::Stopping, Server::Primary), Server::Stopping);
-        assert_eq!(of(&silent, PostgresState::Stopped, Server::Stopping), Server::Soon);
-        assert_eq!(of(&status, PostgresState::Running, Server::Stopping), Server::Primary, "it was refused");
+        assert_eq!(of(&status, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Primary);
+        assert_eq!(of(&silent, PostgresState::Unknown, LocalServerRole::Primary), LocalServerRole::Primary);
+        assert_eq!(of(&silent, PostgresState::Crashed, LocalServerRole::Primary), LocalServerRole::Soon);
+        assert_eq!(of(&silent, PostgresState::Starting, LocalServerRole::Soon), LocalServerRole::Soon);
+        assert_eq!(of(&status, PostgresState::Stopping, LocalServerRole::Primary), LocalServerRole::Stopping);
+        assert_eq!(of(&silent, PostgresState::Stopped, LocalServerRole::Stopping), LocalServerRole::Soon);
+        assert_eq!(
+            of(&status, PostgresState::Running, LocalServerRole::Stopping),
+            LocalServerRole::Primary,
+            "it was refused"
+        );
         let lost = NodeStatus { lease: None, ..status.clone() };
-        assert_eq!(of(&lost, PostgresState::Running, Server::Primary), Server::Other);
+        assert_eq!(of(&lost, PostgresState::Running, LocalServerRole::Primary), LocalServerRole::Other);
         let standby = NodeStatus { standby_cluster: true, ..silent };
-        assert_eq!(of(&standby, PostgresState::Running, Server::Other), Server::Other);
+        assert_eq!(of(&standby, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Other);
     }
 }

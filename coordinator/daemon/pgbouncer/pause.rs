@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use config::{Address, PgBouncer};
+use config::{Address, PgBouncerConfig};
 use tokio::task::JoinSet;
 
 use super::console::{Console, ConsoleError, for_each_database, with_name};
-use super::{PgBouncers, Server};
+use super::{LocalServerRole, PgBouncers};
 
 /// The stop was refused, because clients kept transactions open (`on_transaction_timeout`).
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ impl PgBouncers {
     /// `refusable`.
     pub async fn pause(&self, refusable: bool) -> Result<(), OpenTransactions> {
         let state = self.state.borrow().clone();
-        let is_primary = matches!(state.server, Server::Primary | Server::Stopping);
+        let is_primary = matches!(state.server, LocalServerRole::Primary | LocalServerRole::Stopping);
         let Some(config) = state.config.filter(|_| is_primary) else { return Ok(()) };
         // First connect to all of them: one that is silent must not make the clients of the others
         // wait.
@@ -45,7 +45,7 @@ impl PgBouncers {
                 Err(error) => not_paused(&address, &error),
             }
         }
-        self.state.send_modify(|state| state.become_server(Server::Stopping));
+        self.state.send_modify(|state| state.become_server(LocalServerRole::Stopping));
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
         for (address, consoles) in ready {
             pausing.spawn(async move { (address, pause(consoles, limit).await) });
@@ -78,7 +78,10 @@ fn not_paused(address: &Address, error: &ConsoleError) {
 
 /// Opens a connection for each command that pauses a database of this cluster. A `PAUSE` waits for open
 /// transactions, and its connection takes no other command until then.
-async fn prepare(config: &PgBouncer, address: &Address) -> Result<Vec<(Console, String)>, ConsoleError> {
+async fn prepare(
+    config: &PgBouncerConfig,
+    address: &Address,
+) -> Result<Vec<(Console, String)>, ConsoleError> {
     let sessions = Console::open(config, address).await?.pooled_by_session(config).await?;
     let commands: Vec<String> = if sessions.is_empty() {
         for_each_database("PAUSE", config)

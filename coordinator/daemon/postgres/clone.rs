@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use config::Arguments;
+use config::ToolArguments;
 use dcs::SystemId;
 use tokio::sync::watch;
 
@@ -12,8 +12,8 @@ use crate::os::program::{CommandError, Program};
 use crate::postgres::conninfo::write_pgpass;
 use crate::postgres::controldata::ControlError;
 use crate::postgres::paths::outside_links;
-use crate::postgres::progress::{Doing, Progress};
-use crate::postgres::{Complete, Conninfo, Paths, Target, controldata, files, off_loop};
+use crate::postgres::progress::{ClonePhase, CloneProgress};
+use crate::postgres::{CompleteDataDir, ConnectTarget, Conninfo, Paths, controldata, files, off_loop};
 
 /// Time limit for a clone. The job can be cancelled earlier; this only ends a program that hangs.
 const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -49,13 +49,13 @@ pub enum CloneError {
 
 /// The source of a clone, and its options.
 #[derive(Debug, Clone)]
-pub struct Order {
+pub struct CloneOptions {
     /// The server to copy, with the replication login.
-    pub source: Target,
+    pub source: ConnectTarget,
     /// The expected system identifier, if the cluster already has one.
     pub system_id: Option<SystemId>,
     /// The setting `postgresql.basebackup` (P201).
-    pub options: Arguments,
+    pub options: ToolArguments,
     /// Version of the local programs (`server_version_num`).
     pub version: u32,
 }
@@ -65,9 +65,9 @@ pub struct Order {
 pub async fn clone(
     paths: &Paths,
     directory: &Path,
-    order: &Order,
-    progress: &watch::Sender<Progress>,
-) -> Result<Complete, CloneError> {
+    order: &CloneOptions,
+    progress: &watch::Sender<CloneProgress>,
+) -> Result<CompleteDataDir, CloneError> {
     let pgpass = paths.pgpass.clone();
     let source = order.source.clone();
     let written = off_loop(move || write_pgpass(&pgpass, &[&source])).await.map_err(CloneError::Pgpass)?;
@@ -90,9 +90,9 @@ pub async fn clone(
         tokio::time::sleep(PAUSE).await;
         copy_once(program, progress).await?;
     }
-    progress.send_modify(|progress| progress.doing = Doing::Verifying);
+    progress.send_modify(|progress| progress.doing = ClonePhase::Verifying);
     verify(paths, directory, order).await?;
-    progress.send_modify(|progress| progress.doing = Doing::Syncing);
+    progress.send_modify(|progress| progress.doing = ClonePhase::Syncing);
     let copied = directory.to_owned();
     off_loop(move || {
         // Make the copy a standby at once, even if its control file is that of a primary.
@@ -103,11 +103,11 @@ pub async fn clone(
     })
     .await
     .map_err(CloneError::Sync)?;
-    Ok(Complete { directory: directory.to_owned() })
+    Ok(CompleteDataDir { directory: directory.to_owned() })
 }
 
-async fn copy_once(program: Program, progress: &watch::Sender<Progress>) -> Result<(), CommandError> {
-    progress.send_replace(Progress::begin(Doing::Source));
+async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) -> Result<(), CommandError> {
+    progress.send_replace(CloneProgress::begin(ClonePhase::Source));
     let mut line = Vec::new();
     let output = program
         .watch(DEADLINE, |piece| {
@@ -127,7 +127,7 @@ async fn copy_once(program: Program, progress: &watch::Sender<Progress>) -> Resu
     output.into_success("pg_basebackup").map(drop)
 }
 
-async fn verify(paths: &Paths, directory: &Path, order: &Order) -> Result<(), CloneError> {
+async fn verify(paths: &Paths, directory: &Path, order: &CloneOptions) -> Result<(), CloneError> {
     let has_manifest = {
         let manifest = directory.join("backup_manifest");
         off_loop(move || Ok(manifest.exists())).await.unwrap_or_default()

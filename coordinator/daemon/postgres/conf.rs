@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use config::Ability;
+use config::VersionFeature;
 use fencing::test_faults;
 use fencing::test_faults::Safety;
 
@@ -47,7 +47,7 @@ pub struct Conf {
 
 /// The files that were changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Written {
+pub struct ChangedFiles {
     /// `postgresql.conf` or `postgresql.auto.conf`.
     pub conf: bool,
     /// `pg_hba.conf`.
@@ -56,7 +56,7 @@ pub struct Written {
     pub ident: bool,
 }
 
-impl Written {
+impl ChangedFiles {
     /// Returns true if a running server must reload its configuration.
     pub fn any(self) -> bool {
         self.conf || self.hba || self.ident
@@ -176,7 +176,7 @@ pub fn recovery(
         .iter()
         .map(|(name, value)| (name.to_lowercase(), value.clone()))
         .filter(|(name, _)| !ours(name) && RECOVERY_PARAMETERS.contains(&name.as_str()))
-        .filter(|(name, _)| name != "promote_trigger_file" || !Ability::NoTriggerFile.of(version))
+        .filter(|(name, _)| name != "promote_trigger_file" || !VersionFeature::NoTriggerFile.of(version))
         .collect();
     settings.extend(targets());
     if let Some((conninfo, slot)) = upstream {
@@ -211,7 +211,7 @@ pub fn free(paths: &Paths) -> Result<(), ConfError> {
 
 /// Writes the files whose content changes. The first time, `postgresql.conf` is renamed to
 /// `postgresql.base.conf` (P144).
-pub fn write(paths: &Paths, conf: &Conf) -> Result<Written, ConfError> {
+pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
     // If the present values cannot be read, they must not be replaced.
     let conf = &keeping(paths, conf).map_err(|why| ConfError { file: paths.conf(), why })?;
     let at = |file: &Path| {
@@ -235,8 +235,8 @@ pub fn write(paths: &Paths, conf: &Conf) -> Result<Written, ConfError> {
             files::write(&base, b"", files::mode_of(&base, &paths.data_dir)).map_err(at(&base))?;
         }
     }
-    inherited::disown(paths).map_err(at(&base))?;
-    let mut written = Written::default();
+    inherited::disable_foreign_paths(paths).map_err(at(&base))?;
+    let mut written = ChangedFiles::default();
     let hba = paths.hba();
     if !conf.hba.is_empty() && !conf.parameters.contains_key("hba_file") {
         written.hba = write_lines(paths, &hba, &conf.hba).map_err(at(&hba))?;
@@ -321,7 +321,7 @@ fn keeping(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
 }
 
 /// Like `write`, but in another thread, because a busy disk could block the main loop for seconds.
-pub async fn put(paths: &Paths, conf: &Conf) -> Result<Written, ConfError> {
+pub async fn put(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
     let (of, wanted) = (paths.clone(), conf.clone());
     let written = tokio::task::spawn_blocking(move || write(&of, &wanted)).await;
     written.unwrap_or_else(|error| Err(ConfError { file: paths.conf(), why: io::Error::other(error) }))

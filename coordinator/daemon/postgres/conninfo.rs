@@ -9,7 +9,7 @@ use crate::postgres::files;
 
 /// The role that logs in, with its TLS settings (`postgresql.authentication.*`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Login {
+pub struct PostgresLogin {
     /// The role. Empty: the user of the operating system.
     pub user: String,
     /// Its password.
@@ -20,7 +20,7 @@ pub struct Login {
 
 /// A server, a database, and the login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ConnectTarget {
     /// A host name, an IP address, or the absolute path of a socket directory.
     pub host: String,
     /// The port.
@@ -28,7 +28,7 @@ pub struct Target {
     /// The database.
     pub database: String,
     /// The login.
-    pub login: Login,
+    pub login: PostgresLogin,
 }
 
 /// A libpq connection string, as keywords and values.
@@ -85,7 +85,7 @@ const PATIENT: [(&str, &str); 4] = [
 
 impl Conninfo {
     /// Builds the string for `target`. The password is not included, because it is in `passfile`.
-    pub fn to(target: &Target, passfile: Option<&Path>) -> Self {
+    pub fn to(target: &ConnectTarget, passfile: Option<&Path>) -> Self {
         let mut words = target.login.options.clone();
         words.insert("dbname".into(), target.database.clone());
         words.insert("host".into(), target.host.clone());
@@ -114,7 +114,12 @@ impl Conninfo {
 
     /// Builds `primary_conninfo` for the member `name`, like Patroni: with default TLS and Kerberos
     /// settings if the login has none. Our timeouts are shorter.
-    pub fn primary(target: &Target, name: &str, passfile: Option<&Path>, krbsrvname: Option<&str>) -> Self {
+    pub fn primary(
+        target: &ConnectTarget,
+        name: &str,
+        passfile: Option<&Path>,
+        krbsrvname: Option<&str>,
+    ) -> Self {
         let mut info = Self::to(target, passfile).with("application_name", name).within(IMPATIENT);
         for (word, value) in [
             ("sslmode", "prefer"),
@@ -199,7 +204,7 @@ fn escape(value: &str) -> String {
 
 /// Returns the lines of the password file for `target`: one for each host, and one for `localhost`
 /// if the host is a socket directory (P133). Empty if there is no password.
-pub fn pgpass_lines(target: &Target) -> String {
+pub fn pgpass_lines(target: &ConnectTarget) -> String {
     let Some(password) = &target.login.password else { return String::new() };
     let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
     let mut hosts: Vec<&str> =
@@ -221,7 +226,7 @@ pub fn pgpass_lines(target: &Target) -> String {
 ///
 /// # Errors
 /// Fails if the file cannot be written. The message contains the setting.
-pub fn write_pgpass(path: &Path, targets: &[&Target]) -> std::io::Result<bool> {
+pub fn write_pgpass(path: &Path, targets: &[&ConnectTarget]) -> std::io::Result<bool> {
     let lines: String = targets.iter().map(|target| pgpass_lines(target)).collect();
     if lines.is_empty() {
         return Ok(false);
@@ -244,18 +249,18 @@ pub fn write_pgpass(path: &Path, targets: &[&Target]) -> std::io::Result<bool> {
 mod tests {
     use super::*;
 
-    fn target(host: &str) -> Target {
-        let login = Login {
+    fn target(host: &str) -> ConnectTarget {
+        let login = PostgresLogin {
             user: "replicator".into(),
             password: Some(Secret::new("p:a\\s".into())),
-            ..Login::default()
+            ..PostgresLogin::default()
         };
-        Target { host: host.into(), port: 30542, database: "postgres".into(), login }
+        ConnectTarget { host: host.into(), port: 30542, database: "postgres".into(), login }
     }
 
     /// The expected text was taken from Patroni (P134, P135).
     #[test]
-    fn primary_conninfo_is_patronis_but_for_its_patience() {
+    fn primary_conninfo_is_patronis_except_for_timeouts() {
         let info = Conninfo::primary(&target("127.0.0.1"), "node3", Some(Path::new("/x/pgpass")), None);
         assert_eq!(
             info.text(150_000),

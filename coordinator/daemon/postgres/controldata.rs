@@ -30,7 +30,7 @@ pub enum ControlError {
 
 /// State of the server when it last wrote the control file (`enum DBState`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum DbState {
     /// `starting up`: `initdb` has not finished.
     StartingUp,
     /// `shut down`: a primary that was stopped cleanly.
@@ -47,7 +47,7 @@ pub enum State {
     InProduction,
 }
 
-impl State {
+impl DbState {
     fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "starting up" => Self::StartingUp,
@@ -81,7 +81,7 @@ pub struct ControlFile {
     /// The system identifier.
     pub system_id: SystemId,
     /// The state of the server.
-    pub state: State,
+    pub state: DbState,
     /// Position of the latest checkpoint record.
     pub checkpoint: Lsn,
     /// Position at which recovery starts (redo point).
@@ -149,7 +149,7 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
     let limits = LIMITS.iter().filter_map(|(label, name)| Some((*name, fields.get(label)?.parse().ok()?)));
     Ok(ControlFile {
         system_id: SystemId(number("Database system identifier")?),
-        state: State::parse(get("Database cluster state")?)
+        state: DbState::parse(get("Database cluster state")?)
             .ok_or(ControlError::Field { field: "Database cluster state" })?,
         checkpoint: lsn("Latest checkpoint location")?,
         redo: lsn("Latest checkpoint's REDO location")?,
@@ -166,11 +166,11 @@ fn parse(text: &str) -> Result<ControlFile, ControlError> {
 
 /// The first fields of the control file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
+pub struct ControlFileHead {
     /// The system identifier.
     pub system_id: SystemId,
     /// The state of the server.
-    pub state: State,
+    pub state: DbState,
     /// Position of the latest checkpoint record.
     pub checkpoint: Lsn,
     /// Position at which recovery starts (redo point).
@@ -182,7 +182,7 @@ pub struct Head {
 /// Reads the first fields of the control file. Returns `None` if it is missing, incomplete, or has
 /// an unknown version. The offsets are those of `ControlFileData` in `catalog/pg_control.h`.
 /// Postgres writes these fields in one step, so they are consistent.
-pub fn head(data_dir: &Path) -> Option<Head> {
+pub fn head(data_dir: &Path) -> Option<ControlFileHead> {
     let mut bytes = [0_u8; 56];
     std::fs::File::open(data_dir.join("global/pg_control")).ok()?.read_exact(&mut bytes).ok()?;
     let long = |at: usize| Some(u64::from_ne_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
@@ -191,9 +191,9 @@ pub fn head(data_dir: &Path) -> Option<Head> {
     if ![1201, 1300, 1700, 1800].contains(&word(8)?) {
         return None;
     }
-    Some(Head {
+    Some(ControlFileHead {
         system_id: SystemId(long(0)?),
-        state: State::from_number(word(16)?)?,
+        state: DbState::from_number(word(16)?)?,
         checkpoint: Lsn(long(32)?),
         redo: Lsn(long(40)?),
         timeline: Timeline(word(48)?),
@@ -228,7 +228,7 @@ Data page checksum version:           0
     fn pg_controldata_is_understood() {
         let data = parse(PRINTED).unwrap();
         assert_eq!(data.system_id, SystemId(7_412_345_678_901_234_567));
-        assert_eq!(data.state, State::ShutDownInRecovery);
+        assert_eq!(data.state, DbState::ShutDownInRecovery);
         assert_eq!((data.checkpoint, data.redo), (Lsn(0x500_0060), Lsn(0x500_0028)));
         assert_eq!((data.min_recovery, data.min_recovery_timeline), (Lsn(0x500_00D8), Timeline(2)));
         assert!(data.allows_rewind() && !data.checksums);

@@ -200,7 +200,7 @@ mod tests {
     /// In a folder where other users can write, there may be a link, directory or pipe with any
     /// name.
     #[test]
-    fn what_others_have_put_there_is_neither_followed_nor_waited_for() {
+    fn foreign_links_and_pipes_are_neither_followed_nor_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let (path, precious) = (dir.path().join("pgpass"), dir.path().join("precious"));
         fs::write(&precious, "precious").unwrap();

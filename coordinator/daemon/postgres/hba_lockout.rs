@@ -11,7 +11,7 @@ use crate::postgres::{Paths, files, off_loop};
 
 /// Why a server cannot be started without clients.
 #[derive(Debug, thiserror::Error)]
-pub enum ClosedError {
+pub enum LockoutError {
     /// A file could not be read or written.
     #[error("{}: {source}", file.display())]
     File {
@@ -27,7 +27,7 @@ pub enum ClosedError {
          synchronous_mode_strict off",
         file.display()
     )]
-    NobodyLeft {
+    NoLineForRole {
         /// The original `pg_hba.conf`.
         file: PathBuf,
         /// The role that has no access.
@@ -38,7 +38,7 @@ pub enum ClosedError {
 /// The roles of matriarch that keep access. Standbys keep access through the lines for
 /// `replication`.
 #[derive(Debug, Clone)]
-pub struct Kept {
+pub struct AllowedRoles {
     /// The superuser of the daemon.
     pub superuser: String,
     /// The role that other members use for `pg_rewind`, if there is one.
@@ -46,7 +46,7 @@ pub struct Kept {
 }
 
 /// Writes the restricted file for a server with this configuration, and returns its path.
-pub async fn put(paths: &Paths, conf: &Conf, kept: &Kept) -> Result<PathBuf, ClosedError> {
+pub async fn put(paths: &Paths, conf: &Conf, kept: &AllowedRoles) -> Result<PathBuf, LockoutError> {
     let open = match conf.parameters.get("hba_file") {
         Some(file) => paths.config_dir().join(file),
         None => paths.hba(),
@@ -54,11 +54,11 @@ pub async fn put(paths: &Paths, conf: &Conf, kept: &Kept) -> Result<PathBuf, Clo
     let closed = paths.closed_hba();
     let from = open.clone();
     let text = off_loop(move || std::fs::read_to_string(from)).await;
-    let text = text.map_err(|source| ClosedError::File { file: open.clone(), source })?;
-    let text = close(&text, kept).map_err(|whom| ClosedError::NobodyLeft { file: open, whom })?;
+    let text = text.map_err(|source| LockoutError::File { file: open.clone(), source })?;
+    let text = close(&text, kept).map_err(|whom| LockoutError::NoLineForRole { file: open, whom })?;
     let (file, mode) = (closed.clone(), files::mode_for(&paths.data_dir));
     let written = off_loop(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
-    written.map_err(|source| ClosedError::File { file: closed.clone(), source })?;
+    written.map_err(|source| LockoutError::File { file: closed.clone(), source })?;
     Ok(closed)
 }
 
@@ -71,11 +71,11 @@ const HEADER: &str = "# Made by matriarch at a start that lets no clients in yet
                       # Postgres is started again without this file when what clients may read is on a standby too.\n";
 
 /// Returns the restricted text for this `pg_hba.conf`, or the role that would have no access.
-fn close(open: &str, kept: &Kept) -> Result<String, String> {
+fn close(open: &str, kept: &AllowedRoles) -> Result<String, String> {
     let mut text = String::from(HEADER);
     let (mut superuser, mut replication) = (false, false);
     for line in logical_lines(open) {
-        let Some(rule) = Rule::read(&line) else {
+        let Some(rule) = HbaRule::read(&line) else {
             if line.trim_start().starts_with('#') {
                 text.push_str(&format!("{line}\n"));
             }
@@ -129,9 +129,9 @@ fn logical_lines(text: &str) -> Vec<String> {
 
 /// One line of `pg_hba.conf`.
 #[derive(Debug)]
-struct Rule {
-    database: Field,
-    user: Field,
+struct HbaRule {
+    database: HbaField,
+    user: HbaField,
     rejects: bool,
     /// True if it applies to physical replication.
     streams: bool,
@@ -139,13 +139,13 @@ struct Rule {
     queries: bool,
 }
 
-impl Rule {
+impl HbaRule {
     /// Parses a line. Returns `None` for an empty or unknown one.
     fn read(line: &str) -> Option<Self> {
         let fields = fields(line)?;
         let mut words = fields.into_iter();
         let (kind, database, user) = (words.next()?, words.next()?, words.next()?);
-        let rest: Vec<Field> = words.collect();
+        let rest: Vec<HbaField> = words.collect();
         let kind = kind.only()?;
         let methods = match kind {
             "local" => rest.get(..1)?,
@@ -161,7 +161,7 @@ impl Rule {
         {
             return None;
         }
-        let for_streaming = |word: &Word| word.is("replication");
+        let for_streaming = |word: &HbaToken| word.is("replication");
         let streams =
             database.words.iter().any(for_streaming) && !user.words.iter().any(|word| word.starts('@'));
         let queries = !database.words.iter().all(for_streaming);
@@ -179,7 +179,7 @@ impl Rule {
     }
 
     /// Returns which of our roles this line certainly admits.
-    fn admits<'a>(&self, kept: &'a Kept) -> Vec<&'a str> {
+    fn admits<'a>(&self, kept: &'a AllowedRoles) -> Vec<&'a str> {
         let names = std::iter::once(&kept.superuser).chain(&kept.rewind);
         let listed = |name: &&String| {
             self.user.words.iter().any(|word| word.is("all") || (word.is_name() && word.text == **name))
@@ -190,13 +190,13 @@ impl Rule {
 
 /// One field of a line: its position and its words.
 #[derive(Debug)]
-struct Field {
+struct HbaField {
     start: usize,
     end: usize,
-    words: Vec<Word>,
+    words: Vec<HbaToken>,
 }
 
-impl Field {
+impl HbaField {
     /// Returns the text of a field with only one word.
     fn only(&self) -> Option<&str> {
         match self.words.as_slice() {
@@ -207,13 +207,13 @@ impl Field {
 }
 
 #[derive(Debug, Default)]
-struct Word {
+struct HbaToken {
     text: String,
     /// True if it begins with a quote. Then it is not a keyword, group or file.
     quoted: bool,
 }
 
-impl Word {
+impl HbaToken {
     fn is(&self, keyword: &str) -> bool {
         !self.quoted && self.text == keyword
     }
@@ -229,8 +229,8 @@ impl Word {
 
 /// Splits a line as Postgres does: into fields at spaces, and into words at commas. `#` starts a
 /// comment, except in quotes. Returns `None` if there is no field or a quote is not closed.
-fn fields(line: &str) -> Option<Vec<Field>> {
-    let mut fields: Vec<Field> = Vec::new();
+fn fields(line: &str) -> Option<Vec<HbaField>> {
+    let mut fields: Vec<HbaField> = Vec::new();
     let mut rest = line.char_indices().peekable();
     let mut goes_on = false;
     loop {
@@ -239,7 +239,7 @@ fn fields(line: &str) -> Option<Vec<Field>> {
         if first == '#' {
             break;
         }
-        let (mut word, mut open, mut was_quote, mut seen) = (Word::default(), false, false, false);
+        let (mut word, mut open, mut was_quote, mut seen) = (HbaToken::default(), false, false, false);
         let mut comma = false;
         let mut end = start;
         while let Some((at, c)) = rest.next_if(|(_, c)| open || !(blank(*c) || *c == '#')) {
@@ -266,7 +266,7 @@ fn fields(line: &str) -> Option<Vec<Field>> {
                 field.words.push(word);
                 field.end = end;
             }
-            None => fields.push(Field { start, end, words: vec![word] }),
+            None => fields.push(HbaField { start, end, words: vec![word] }),
         }
         goes_on = comma;
     }
@@ -281,8 +281,8 @@ fn blank(c: char) -> bool {
 mod tests {
     use super::*;
 
-    fn kept() -> Kept {
-        Kept { superuser: "postgres".into(), rewind: Some("rewinder".into()) }
+    fn kept() -> AllowedRoles {
+        AllowedRoles { superuser: "postgres".into(), rewind: Some("rewinder".into()) }
     }
 
     /// Returns the lines of the restricted file without its header.
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_own_roles_and_replication_are_let_in_and_nobody_else() {
+    fn only_the_daemons_roles_and_replication_are_let_in() {
         let open = "# who\nlocal all all trust\n\nhost replication replicator 127.0.0.0/8 scram-sha-256\n\
                     host app app,postgres 10.0.0.0 255.0.0.0 md5\nhost all all all scram-sha-256\nhost app app all cert\n";
         assert_eq!(
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_of_both_becomes_two() {
+    fn a_line_for_databases_and_replication_is_split() {
         assert_eq!(
             one("hostssl all,replication all ::/0 md5 # everybody"),
             [
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_turned_away_is_turned_away() {
+    fn reject_lines_are_kept() {
         for line in [
             "host all all 10.1.0.0/16 reject",
             "host all +staff 10.1.0.0 255.255.0.0 reject",
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_lets_nobody_in() {
+    fn an_unknown_line_lets_no_client_in() {
         for line in [
             "host all +postgres all md5",
             "host all @postgres all md5",
@@ -376,7 +376,7 @@ mod tests {
             ["host\tapp, \"a b\"  \"postgres\"\tall md5"]
         );
         assert_eq!(one("host all \\\npostgres all md5#x"), ["host all \"postgres\" all md5#x"]);
-        let named = Kept { superuser: "a\"b c".into(), rewind: None };
+        let named = AllowedRoles { superuser: "a\"b c".into(), rewind: None };
         let text = close("local all \"a\"\"b c\" peer\nlocal replication all peer", &named).unwrap();
         assert!(text.contains("\nlocal all \"a\"\"b c\" peer\n"), "{text}");
     }

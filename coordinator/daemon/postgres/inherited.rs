@@ -97,7 +97,7 @@ fn elsewhere(paths: &Paths, text: &str) -> Option<PathBuf> {
 /// Disables the data directory and PID file of another server in `postgresql.base.conf`. Our server
 /// gets its own path on the command line. But an operator who starts Postgres by hand could open
 /// the wrong directory.
-pub fn disown(paths: &Paths) -> io::Result<()> {
+pub fn disable_foreign_paths(paths: &Paths) -> io::Result<()> {
     let base = paths.base_conf();
     let text = match fs::read(&base) {
         Ok(text) => text,
@@ -208,7 +208,7 @@ mod tests {
         std::os::unix::fs::symlink(&paths.data_dir, dir.path().join("main")).unwrap();
         let after = |text: &str| {
             fs::write(paths.base_conf(), text).unwrap();
-            disown(&paths).unwrap();
+            disable_foreign_paths(&paths).unwrap();
             fs::read_to_string(paths.base_conf()).unwrap()
         };
         let own = format!("data_directory = '{}/main'\nexternal_pid_file = '/run/x'\n", dir.path().display());

@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use config::{Arguments, Secret};
+use config::{Secret, ToolArguments};
 
 use crate::os::program::{CommandError, Program};
-use crate::postgres::query::{QueryError, Session};
-use crate::postgres::{Complete, Login, Paths, files, off_loop};
+use crate::postgres::query::{PostgresSession, QueryError};
+use crate::postgres::{CompleteDataDir, Paths, PostgresLogin, files, off_loop};
 
 /// Time limit for `initdb`.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -37,9 +37,9 @@ pub fn password_file(paths: &Paths) -> std::path::PathBuf {
 pub async fn initdb(
     paths: &Paths,
     directory: &Path,
-    options: &Arguments,
-    superuser: &Login,
-) -> Result<Complete, InitdbError> {
+    options: &ToolArguments,
+    superuser: &PostgresLogin,
+) -> Result<CompleteDataDir, InitdbError> {
     let mut program = Program::new(paths.program("initdb"))
         .arg("-D")
         .arg(directory)
@@ -59,7 +59,7 @@ pub async fn initdb(
     program.succeed(DEADLINE).await?;
     let made = directory.to_owned();
     off_loop(move || files::sync_file_systems(&[made])).await.map_err(InitdbError::Sync)?;
-    Ok(Complete { directory: directory.to_owned() })
+    Ok(CompleteDataDir { directory: directory.to_owned() })
 }
 
 /// Removes a file with a password when it is dropped, even if the job is cancelled.
@@ -92,7 +92,7 @@ const SILENCE: [&str; 5] = [
 /// Creates a role, or changes it if it exists. `attributes` are words such as `SUPERUSER`; `LOGIN`
 /// is added.
 pub async fn ensure(
-    session: &Session,
+    session: &PostgresSession,
     name: &str,
     password: Option<&Secret>,
     attributes: &[&str],
@@ -121,7 +121,7 @@ pub async fn ensure(
 }
 
 /// Allows `pg_rewind` for a role that is not a superuser.
-pub async fn grant_rewind(session: &Session, name: &str) -> Result<(), QueryError> {
+pub async fn grant_rewind(session: &PostgresSession, name: &str) -> Result<(), QueryError> {
     for function in REWIND_FUNCTIONS {
         let grant = format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {}", identifier(name));
         session.simple(&grant).await?;

@@ -26,19 +26,19 @@ pub mod waldump;
 #[cfg(test)]
 mod tests;
 
-pub use conninfo::{Conninfo, Login, Target};
+pub use conninfo::{ConnectTarget, Conninfo, PostgresLogin};
 pub use paths::Paths;
-pub use process::{Found, Postmaster, Stopped};
-pub use query::Session;
+pub use process::{FoundProcesses, Postmaster, Stopped};
+pub use query::PostgresSession;
 
 /// A finished, verified data directory that is not in its final place yet. Only `initdb` and
 /// `clone` create it.
 #[derive(Debug)]
-pub struct Complete {
+pub struct CompleteDataDir {
     directory: std::path::PathBuf,
 }
 
-impl Complete {
+impl CompleteDataDir {
     /// Its path.
     pub fn directory(&self) -> &std::path::Path {
         &self.directory

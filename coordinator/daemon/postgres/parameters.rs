@@ -9,14 +9,14 @@ use config::quantity;
 
 use crate::os::program::{CommandError, Program};
 use crate::postgres::Paths;
-use crate::postgres::query::{QueryError, Session};
+use crate::postgres::query::{PostgresSession, QueryError};
 
 /// Time limit for the server's program.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The type and range of a parameter.
 #[derive(Debug, Clone, PartialEq)]
-struct Rule {
+struct ParameterRule {
     is_number: bool,
     least: f64,
     most: f64,
@@ -24,9 +24,9 @@ struct Rule {
 
 /// All parameters of the installed server (`postgres --describe-config`).
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Catalog(BTreeMap<String, Rule>);
+pub struct ParameterCatalog(BTreeMap<String, ParameterRule>);
 
-impl Catalog {
+impl ParameterCatalog {
     /// Reads them from the installed server.
     pub async fn read(paths: &Paths) -> Result<Self, CommandError> {
         let program = Program::new(paths.program("postgres")).arg("--describe-config").in_c_locale();
@@ -37,7 +37,7 @@ impl Catalog {
         let rule = |line: &str| {
             let fields: Vec<&str> = line.split('\t').collect();
             let number = |at: usize| fields.get(at).and_then(|text| text.parse().ok());
-            let rule = Rule {
+            let rule = ParameterRule {
                 is_number: matches!(fields.get(3), Some(&("INTEGER" | "REAL"))),
                 least: number(5).unwrap_or(f64::MIN),
                 most: number(6).unwrap_or(f64::MAX),
@@ -88,7 +88,7 @@ impl Catalog {
     }
 
     /// Returns the nearest valid value, if the value is a number out of range.
-    fn near(&self, name: &str, value: &str, complaint: &Complaint) -> Option<String> {
+    fn near(&self, name: &str, value: &str, complaint: &ConfigErrorMessage) -> Option<String> {
         let rule = self.0.get(name).filter(|rule| rule.is_number)?;
         let outside = complaint.0.split_once(" is outside the valid range");
         let number = match outside {
@@ -106,9 +106,9 @@ impl Catalog {
 
 /// An error message of the server about its configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Complaint(pub String);
+pub struct ConfigErrorMessage(pub String);
 
-impl Complaint {
+impl ConfigErrorMessage {
     /// Returns the first error in the output, with its hint.
     pub fn read(output: &str) -> Option<Self> {
         let mut lines =
@@ -134,7 +134,7 @@ const PLACES: [&str; 4] = ["config_file", "data_directory", "hba_file", "ident_f
 async fn complaint(
     paths: &Paths,
     parameters: &BTreeMap<String, String>,
-) -> Result<Option<Complaint>, CommandError> {
+) -> Result<Option<ConfigErrorMessage>, CommandError> {
     let read = parameters.iter().filter(|(name, _)| !PLACES.contains(&name.as_str()));
     let values: Vec<String> = read.map(|(name, value)| format!("{name}={value}")).collect();
     if values.is_empty() {
@@ -146,12 +146,12 @@ async fn complaint(
         .args(values.iter().flat_map(|value| ["-c", value.as_str()]))
         .in_c_locale();
     let answer = ask.run(DEADLINE).await?;
-    Ok(Complaint::read(&answer.errors()))
+    Ok(ConfigErrorMessage::read(&answer.errors()))
 }
 
 /// A parameter that needs a restart: its current and its new value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct PendingParameter {
     /// The current value, as the server shows it.
     pub old: String,
     /// The new value, as configured.
@@ -164,9 +164,9 @@ pub struct Waiting {
 /// The server alone cannot tell, because values on its command line hide those in the files.
 /// Recovery settings are ignored: a primary does not use them.
 pub async fn pending_restart(
-    session: &Session,
+    session: &PostgresSession,
     wanted: &BTreeMap<String, String>,
-) -> Result<BTreeMap<String, Waiting>, QueryError> {
+) -> Result<BTreeMap<String, PendingParameter>, QueryError> {
     let rows = session
         .simple(
             "SELECT lower(name), setting, unit, vartype, current_setting(name), pending_restart, source = 'override', \
@@ -182,13 +182,18 @@ pub async fn pending_restart(
     for row in rows {
         let field = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (name, setting, shown) = (field(0), field(1), field(4));
-        let takes =
-            Takes { kind: field(3), unit: field(2), least: field(8), most: field(9), words: field(10) };
+        let takes = ParameterRange {
+            kind: field(3),
+            unit: field(2),
+            least: field(8),
+            most: field(9),
+            words: field(10),
+        };
         let Some(new) = wanted.get(&name) else {
             if field(5) == "t" {
                 // The parameter was removed from the files, so the default will apply.
                 let new = row.get(7).cloned().flatten().unwrap_or_else(|| "(the default)".to_owned());
-                waiting.insert(name, Waiting { old: shown, new });
+                waiting.insert(name, PendingParameter { old: shown, new });
             }
             continue;
         };
@@ -206,14 +211,17 @@ pub async fn pending_restart(
             _ => takes.is_same(&setting, new),
         };
         if !chosen && !same {
-            waiting.insert(name, Waiting { old: shown, new: new.clone() });
+            waiting.insert(name, PendingParameter { old: shown, new: new.clone() });
         }
     }
     Ok(waiting)
 }
 
 /// Returns true if a parameter of the running server is lower than these limits of its primary.
-pub async fn are_lower(session: &Session, limits: &BTreeMap<&'static str, i64>) -> Result<bool, QueryError> {
+pub async fn are_lower(
+    session: &PostgresSession,
+    limits: &BTreeMap<&'static str, i64>,
+) -> Result<bool, QueryError> {
     let rows = session.simple("SELECT name, setting FROM pg_settings WHERE name LIKE 'max\\_%'").await?;
     Ok(rows.iter().any(|row| {
         let [Some(name), Some(value)] = row.as_slice() else { return false };
@@ -224,7 +232,7 @@ pub async fn are_lower(session: &Session, limits: &BTreeMap<&'static str, i64>) 
 
 /// The type and range of a parameter, from `pg_settings`.
 #[derive(Debug, Default)]
-struct Takes {
+struct ParameterRange {
     /// The type.
     kind: String,
     /// The unit of `least`, `most` and the current value.
@@ -235,7 +243,7 @@ struct Takes {
     words: String,
 }
 
-impl Takes {
+impl ParameterRange {
     /// Returns true if the configured value equals the current one. Also returns true for an
     /// invalid value, because a restart would not change anything.
     fn is_same(&self, in_force: &str, written: &str) -> bool {
@@ -298,7 +306,7 @@ pub async fn of_programs(paths: &Paths) -> anyhow::Result<u32> {
 }
 
 /// Returns an error message if the installed programs have another major version than the data.
-pub fn misfit(paths: &Paths, installed: u32) -> Option<String> {
+pub fn version_mismatch(paths: &Paths, installed: u32) -> Option<String> {
     let of_data = std::fs::read_to_string(paths.data_dir.join("PG_VERSION")).ok()?;
     let (of_data, major) = (of_data.trim(), installed / 10_000);
     (major > 0 && of_data != major.to_string()).then(|| {
@@ -327,10 +335,10 @@ mod tests {
     /// P143.
     #[test]
     fn numbers_are_brought_into_the_servers_range() {
-        let catalog = Catalog::parse(DESCRIBED);
+        let catalog = ParameterCatalog::parse(DESCRIBED);
         let near = |name: &str, value: &str, said: &str| {
             let said = format!("2026-12-18 03:00:42.543 GMT [1251] FATAL:  {said}\n");
-            catalog.near(name, value, &Complaint::read(&said).unwrap())
+            catalog.near(name, value, &ConfigErrorMessage::read(&said).unwrap())
         };
         let low = "0 s is outside the valid range for parameter \"autovacuum_naptime\" (1 .. 2147483)";
         assert_eq!(near("autovacuum_naptime", "0", low).as_deref(), Some("1"));
@@ -340,13 +348,14 @@ mod tests {
         assert_eq!(near("max_connections", "many", word), None);
         assert_eq!(near("jit", "2", "parameter \"jit\" requires a Boolean value"), None);
         assert_eq!(
-            Complaint::read("postgres does not know where to find the server configuration file.\n"),
+            ConfigErrorMessage::read("postgres does not know where to find the server configuration file.\n"),
             None
         );
     }
 
     fn is_same(kind: &str, unit: &str, in_force: &str, written: &str) -> bool {
-        let takes = Takes { kind: kind.to_owned(), unit: unit.to_owned(), ..Takes::default() };
+        let takes =
+            ParameterRange { kind: kind.to_owned(), unit: unit.to_owned(), ..ParameterRange::default() };
         takes.is_same(in_force, written)
     }
 
@@ -373,10 +382,15 @@ mod tests {
     /// A restart does not help if the server cannot accept the value.
     #[test]
     fn nothing_waits_for_a_value_that_no_server_takes() {
-        let range =
-            Takes { kind: "integer".into(), least: "100".into(), most: "1000".into(), ..Takes::default() };
+        let range = ParameterRange {
+            kind: "integer".into(),
+            least: "100".into(),
+            most: "1000".into(),
+            ..ParameterRange::default()
+        };
         assert!(range.is_same("5000", "50") && range.is_same("5000", "many") && !range.is_same("500", "600"));
-        let words = Takes { kind: "enum".into(), words: "off,on,try".into(), ..Takes::default() };
+        let words =
+            ParameterRange { kind: "enum".into(), words: "off,on,try".into(), ..ParameterRange::default() };
         assert!(words.is_same("try", "perhaps") && !words.is_same("try", "on") && words.is_same("on", "yes"));
         assert!(is_same("bool", "", "on", "perhaps"));
     }

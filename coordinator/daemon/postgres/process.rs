@@ -14,12 +14,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use dcs::Moment;
-use fencing::process_table::{By, Home, Scan, Stat, is_frozen};
+use fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat, is_frozen};
 use rustix::process::Signal;
 
 use crate::os::program::pidfd::Pidfd;
 use crate::postgres::Paths;
-use crate::postgres::progress::Rate;
+use crate::postgres::progress::ReplayRate;
 
 /// Proof that no process of the instance existed at one moment. It is needed to start a server or
 /// to move its directory, and can be used only once.
@@ -53,7 +53,7 @@ pub struct Postmaster {
     /// Size of the log before this server was started, in bytes.
     log_from: u64,
     /// Speed of its crash recovery, if it was started here.
-    recovered: OnceLock<Rate>,
+    recovered: OnceLock<ReplayRate>,
 }
 
 impl Postmaster {
@@ -68,13 +68,13 @@ impl Postmaster {
     }
 
     /// Sets the speed of its crash recovery.
-    pub fn note_recovery(&self, rate: Rate) {
+    pub fn note_recovery(&self, rate: ReplayRate) {
         // Only the first value is from a recovery.
         let _ = self.recovered.set(rate);
     }
 
     /// Returns the speed of its crash recovery, if it was measured.
-    pub fn recovered(&self) -> Option<Rate> {
+    pub fn recovered(&self) -> Option<ReplayRate> {
         self.recovered.get().copied()
     }
 
@@ -116,14 +116,14 @@ impl Postmaster {
     pub(super) fn open(pid: u32) -> io::Result<Self> {
         let (end, line) = (Pidfd::open(pid)?, fs::File::open(format!("/proc/{pid}/stat"))?);
         // Read this after the pidfd was opened, so that both refer to the same process.
-        let stat = Stat::read(pid).ok_or(io::ErrorKind::NotFound)?;
+        let stat = ProcessStat::read(pid).ok_or(io::ErrorKind::NotFound)?;
         Ok(Self { pid, started: stat.started, end, line, log_from: 0, recovered: OnceLock::new() })
     }
 }
 
 /// What runs on the data directory.
 #[derive(Debug)]
-pub enum Found {
+pub enum FoundProcesses {
     /// A postmaster. It is taken over (P162).
     Running(Postmaster),
     /// Only processes that a postmaster left.
@@ -132,13 +132,17 @@ pub enum Found {
     Nothing(Stopped),
 }
 
-fn look(paths: &Paths, led_before: &BTreeSet<u32>) -> Result<Scan, ProcessError> {
-    Scan::of(&Home::of(&paths.data_dir, paths.server_name()), By::Identity, led_before)
+fn look(paths: &Paths, led_before: &BTreeSet<u32>) -> Result<ProcessScan, ProcessError> {
+    ProcessScan::of(
+        &DataDirIdentity::of(&paths.data_dir, paths.server_name()),
+        DirectoryMatch::Identity,
+        led_before,
+    )
 }
 
 /// Returns the PID of the postmaster: the server that is named in the PID file. Other servers do
 /// not count, because Postgres writes this file before it listens, and ends if the file is deleted.
-fn postmaster(scan: &Scan, paths: &Paths) -> Option<u32> {
+fn postmaster(scan: &ProcessScan, paths: &Paths) -> Option<u32> {
     let named = PidFile::read(&paths.pid_file()).filter(|file| !file.single_user)?.pid;
     scan.is_root(named).then_some(named)
 }
@@ -146,19 +150,21 @@ fn postmaster(scan: &Scan, paths: &Paths) -> Option<u32> {
 /// Finds what runs on this data directory. The PID file may be outdated (F30), so its process must
 /// be a Postgres server of our user in this directory. The start time in the file is ignored,
 /// because the clock may have changed.
-pub fn find(paths: &Paths) -> Result<Found, ProcessError> {
+pub fn find(paths: &Paths) -> Result<FoundProcesses, ProcessError> {
     let scan = look(paths, &BTreeSet::new())?;
     if let Some(pid) = postmaster(&scan, paths) {
         match Postmaster::open(pid) {
-            Ok(postmaster) if scan.is_same(pid, postmaster.started) => return Ok(Found::Running(postmaster)),
+            Ok(postmaster) if scan.is_same(pid, postmaster.started) => {
+                return Ok(FoundProcesses::Running(postmaster));
+            }
             // It ended meanwhile. The next call finds its remaining processes.
-            _ => return Ok(Found::Leftovers),
+            _ => return Ok(FoundProcesses::Leftovers),
         }
     }
     if scan.members.is_empty() {
-        return Ok(Found::Nothing(Stopped { data_dir: paths.data_dir.clone(), seen: scan.seen }));
+        return Ok(FoundProcesses::Nothing(Stopped { data_dir: paths.data_dir.clone(), seen: scan.seen }));
     }
-    Ok(Found::Leftovers)
+    Ok(FoundProcesses::Leftovers)
 }
 
 /// Kills all processes of the instance and waits until they have ended. Searches again until it
@@ -192,14 +198,14 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
 
 /// Kills a process that was found, if it is still the same one. Returns a handle to wait for its
 /// end.
-fn kill(scan: &Scan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
+fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
     let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
     let end = match Pidfd::open(pid) {
         Ok(end) => end,
         Err(error) if gone(&error) => return Ok(None),
         Err(source) => return Err(ProcessError::Kill { pid, source }),
     };
-    if !Stat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
+    if !ProcessStat::read(pid).is_some_and(|stat| scan.is_same(pid, stat.started)) {
         return Ok(None);
     }
     match end.signal(Signal::KILL) {

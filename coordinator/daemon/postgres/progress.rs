@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use dcs::{Lsn, Moment};
 
-use crate::postgres::controldata::State;
+use crate::postgres::controldata::DbState;
 use crate::postgres::process::PidFile;
 use crate::postgres::start_stop::LINGER;
 use crate::postgres::{Paths, controldata, off_loop};
 
 /// Progress of a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct CloneProgress {
     /// The current step.
-    pub doing: Doing,
+    pub doing: ClonePhase,
     /// Received bytes, in steps of 1 KiB.
     pub done: u64,
     /// Bytes to receive, as estimated at the start. 0 if unknown.
@@ -30,7 +30,7 @@ pub struct Progress {
 
 /// The step of a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Doing {
+pub enum ClonePhase {
     /// No clone runs.
     #[default]
     Nothing,
@@ -48,9 +48,9 @@ pub enum Doing {
     Paused,
 }
 
-impl Progress {
+impl CloneProgress {
     /// Starts a step.
-    pub fn begin(doing: Doing) -> Self {
+    pub fn begin(doing: ClonePhase) -> Self {
         Self { doing, at: Moment::now(), ..Self::default() }
     }
 
@@ -58,11 +58,11 @@ impl Progress {
     pub fn hear(self, line: &str) -> Option<Self> {
         let at = Moment::now();
         if line.contains("waiting for checkpoint") {
-            return Some(Self { doing: Doing::Checkpoint, at, ..self });
+            return Some(Self { doing: ClonePhase::Checkpoint, at, ..self });
         }
         let (done, total) = read(line)?;
         let since = self.since.or((done > 0).then_some(at));
-        Some(Self { doing: Doing::Copying, done, total, since, at })
+        Some(Self { doing: ClonePhase::Copying, done, total, since, at })
     }
 
     /// Returns the speed in bytes per second. `None` in the first second.
@@ -72,17 +72,19 @@ impl Progress {
     }
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for CloneProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let megabytes = |bytes: u64| bytes >> 20;
         match self.doing {
-            Doing::Nothing => Ok(()),
-            Doing::Source => f.write_str("waiting for the source"),
-            Doing::Checkpoint => f.write_str("waiting for a checkpoint of the source"),
-            Doing::Verifying => write!(f, "verifying {} MB", megabytes(self.done)),
-            Doing::Paused => f.write_str("paused at its recovery target, goes on by pg_wal_replay_resume()"),
-            Doing::Syncing => write!(f, "writing {} MB to disk", megabytes(self.done)),
-            Doing::Copying => {
+            ClonePhase::Nothing => Ok(()),
+            ClonePhase::Source => f.write_str("waiting for the source"),
+            ClonePhase::Checkpoint => f.write_str("waiting for a checkpoint of the source"),
+            ClonePhase::Verifying => write!(f, "verifying {} MB", megabytes(self.done)),
+            ClonePhase::Paused => {
+                f.write_str("paused at its recovery target, goes on by pg_wal_replay_resume()")
+            }
+            ClonePhase::Syncing => write!(f, "writing {} MB to disk", megabytes(self.done)),
+            ClonePhase::Copying => {
                 write!(f, "{} of {} MB", megabytes(self.done), megabytes(self.total))?;
                 let Some(rate) = self.rate().filter(|rate| *rate > 0) else { return Ok(()) };
                 let left = self.total.saturating_sub(self.done) / rate;
@@ -107,12 +109,12 @@ const TELLING: u64 = 32 << 20;
 
 /// A recovery that is being measured.
 #[derive(Debug)]
-pub struct Recovery {
+pub struct RecoveryProgress {
     begun: Moment,
     redo: Option<Lsn>,
 }
 
-impl Recovery {
+impl RecoveryProgress {
     /// Starts the measurement, just before the server starts.
     pub fn begin(data_dir: &Path) -> Self {
         let redo = controldata::head(data_dir).map(|head| head.redo);
@@ -121,23 +123,23 @@ impl Recovery {
 
     /// Ends the measurement when the server accepts writes, because recovery ends with a
     /// checkpoint. Returns `None` if too little WAL was replayed.
-    pub fn end(self, data_dir: &Path) -> Option<Rate> {
+    pub fn end(self, data_dir: &Path) -> Option<ReplayRate> {
         let bytes = controldata::head(data_dir)?.redo.ahead_of(self.redo?);
-        Rate::of(bytes, Moment::now().since(self.begun))
+        ReplayRate::of(bytes, Moment::now().since(self.begun))
     }
 }
 
 /// Replayed WAL in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rate(pub u64);
+pub struct ReplayRate(pub u64);
 
-impl Default for Rate {
+impl Default for ReplayRate {
     fn default() -> Self {
         Self(ASSUMED)
     }
 }
 
-impl Rate {
+impl ReplayRate {
     fn of(bytes: u64, span: Duration) -> Option<Self> {
         let millis = u64::try_from(span.as_millis()).ok()?.max(1);
         (bytes >= TELLING).then(|| Self(bytes.saturating_mul(1000) / millis))
@@ -154,7 +156,7 @@ const LAST: [&str; 6] = ["checkpointer", "archiver", "walsender", "logger", "sta
 
 /// Time limit for a shutdown.
 #[derive(Debug, Clone, Copy)]
-pub enum Patience {
+pub enum ShutdownTimeout {
     /// A fixed time limit.
     Limit(Duration),
     /// A time limit for clients, and again for the last steps. The checkpoint may take longer if it
@@ -162,7 +164,7 @@ pub enum Patience {
     Checkpoint(Duration),
 }
 
-impl From<Duration> for Patience {
+impl From<Duration> for ShutdownTimeout {
     fn from(limit: Duration) -> Self {
         Self::Limit(limit)
     }
@@ -170,7 +172,7 @@ impl From<Duration> for Patience {
 
 /// Stage of a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ShutdownPhase {
     /// Clients are still connected.
     Clients,
     /// The server writes its last checkpoint. Contains the CPU time of the checkpointer, in clock
@@ -180,14 +182,14 @@ enum Stage {
     Rest,
 }
 
-impl Patience {
+impl ShutdownTimeout {
     /// Returns when the time limit has ended.
     pub async fn end(self, paths: &Paths) {
         let span = match self {
             Self::Limit(limit) => return tokio::time::sleep(limit).await,
             Self::Checkpoint(span) => span,
         };
-        let mut before = Stage::Clients;
+        let mut before = ShutdownPhase::Clients;
         loop {
             tokio::time::sleep(span).await;
             let now = stage(paths).await;
@@ -200,15 +202,15 @@ impl Patience {
 }
 
 /// Returns true if the shutdown made progress between two checks.
-fn gets_on(before: Stage, now: Stage) -> bool {
+fn gets_on(before: ShutdownPhase, now: ShutdownPhase) -> bool {
     match (before, now) {
-        (_, Stage::Clients) | (Stage::Rest, _) => false,
-        (Stage::Checkpoint(before), Stage::Checkpoint(now)) => now >= before + STIR,
+        (_, ShutdownPhase::Clients) | (ShutdownPhase::Rest, _) => false,
+        (ShutdownPhase::Checkpoint(before), ShutdownPhase::Checkpoint(now)) => now >= before + STIR,
         _ => true,
     }
 }
 
-async fn stage(paths: &Paths) -> Stage {
+async fn stage(paths: &Paths) -> ShutdownPhase {
     let told = || {
         let paths = paths.clone();
         off_loop(move || Ok(last_stage(&paths)))
@@ -226,23 +228,23 @@ async fn stage(paths: &Paths) -> Stage {
         tokio::time::sleep(MOMENT).await;
         let second: Vec<u32> = others().await.unwrap_or_default();
         if first.iter().any(|pid| second.contains(pid)) {
-            return Stage::Clients;
+            return ShutdownPhase::Clients;
         }
     }
-    told().await.map_or(Stage::Rest, |(_, stage)| stage)
+    told().await.map_or(ShutdownPhase::Rest, |(_, stage)| stage)
 }
 
 /// Returns the stage after the clients have gone, and whether the control file proves that they
 /// have. On a standby it shows that only at the end.
-fn last_stage(paths: &Paths) -> (bool, Stage) {
+fn last_stage(paths: &Paths) -> (bool, ShutdownPhase) {
     let state = controldata::head(&paths.data_dir).map(|head| head.state);
     let checkpoint = || {
         let checkpointer = children(paths).ok()?.into_iter().find(|pid| is_called(*pid, "checkpointer"));
-        checkpointer.map(|pid| Stage::Checkpoint(ticks(pid)))
+        checkpointer.map(|pid| ShutdownPhase::Checkpoint(ticks(pid)))
     };
     match state {
-        Some(State::ShutDown | State::ShutDownInRecovery) => (true, Stage::Rest),
-        state => (state == Some(State::ShuttingDown), checkpoint().unwrap_or(Stage::Rest)),
+        Some(DbState::ShutDown | DbState::ShutDownInRecovery) => (true, ShutdownPhase::Rest),
+        state => (state == Some(DbState::ShuttingDown), checkpoint().unwrap_or(ShutdownPhase::Rest)),
     }
 }
 
@@ -276,7 +278,7 @@ fn is_called(pid: u32, part: &str) -> bool {
 /// only waits for standbys.
 pub fn waits_for_standbys(paths: &Paths) -> bool {
     let head = controldata::head(&paths.data_dir);
-    let down = head.is_some_and(|head| matches!(head.state, State::ShutDown | State::ShutDownInRecovery));
+    let down = head.is_some_and(|head| matches!(head.state, DbState::ShutDown | DbState::ShutDownInRecovery));
     let unarchived = || -> io::Result<bool> {
         let status = fs::read_dir(paths.wal().join("archive_status"))?;
         Ok(status.flatten().any(|file| file.path().extension().is_some_and(|end| end == "ready")))
@@ -310,14 +312,14 @@ mod tests {
     #[test]
     fn what_pg_basebackup_prints_is_told_in_words() {
         assert_eq!(read(" 1234/5678 kB (21%), 0/1 tablespace (/x/y)"), Some((1234 * 1024, 5678 * 1024)));
-        let waits = Progress::begin(Doing::Source).hear("waiting for checkpoint").unwrap();
+        let waits = CloneProgress::begin(ClonePhase::Source).hear("waiting for checkpoint").unwrap();
         assert_eq!(waits.to_string(), "waiting for a checkpoint of the source");
         let came = waits.hear("  51200/204800 kB (25%), 0/1 tablespace").unwrap();
         assert_eq!(came.to_string(), "50 of 200 MB", "nothing is said of a rate before there is one");
-        let later = Progress { since: Some(came.at), at: came.at + Duration::from_secs(5), ..came };
+        let later = CloneProgress { since: Some(came.at), at: came.at + Duration::from_secs(5), ..came };
         assert_eq!(later.to_string(), "50 of 200 MB, 10 MB/s, 15 s left");
         assert_eq!(later.hear("pg_basebackup: something else"), None);
-        assert_eq!(Progress::default().to_string(), "");
+        assert_eq!(CloneProgress::default().to_string(), "");
     }
 }
 
@@ -326,9 +328,9 @@ mod replay_rate_tests {
     use super::*;
 
     #[test]
-    fn only_much_tells_a_rate() {
-        assert_eq!(Rate::of(TELLING - 1, Duration::from_millis(1)), None);
-        assert_eq!(Rate::of(200 << 20, Duration::from_secs(20)), Some(Rate(10 << 20)));
+    fn a_replay_rate_needs_enough_wal() {
+        assert_eq!(ReplayRate::of(TELLING - 1, Duration::from_millis(1)), None);
+        assert_eq!(ReplayRate::of(200 << 20, Duration::from_secs(20)), Some(ReplayRate(10 << 20)));
     }
 }
 
@@ -338,8 +340,8 @@ mod shutdown_progress_tests {
     use crate::postgres::files;
 
     #[test]
-    fn a_stop_gets_on_while_its_checkpoint_does() {
-        use Stage::{Checkpoint, Clients, Rest};
+    fn a_shutdown_makes_progress_while_its_checkpoint_does() {
+        use ShutdownPhase::{Checkpoint, Clients, Rest};
         for (before, now) in [
             (Clients, Checkpoint(9)),
             (Checkpoint(9), Checkpoint(90)),

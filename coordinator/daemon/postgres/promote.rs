@@ -11,10 +11,10 @@ use std::time::Duration;
 use dcs::{Lsn, Timeline};
 use rustix::process::Signal;
 
-use crate::postgres::controldata::State;
+use crate::postgres::controldata::DbState;
 use crate::postgres::replication::parse_history;
 use crate::postgres::start_stop::{RunError, log_tail, prepare_error};
-use crate::postgres::{Paths, Postmaster, Session, controldata, files, off_loop};
+use crate::postgres::{Paths, PostgresSession, Postmaster, controldata, files, off_loop};
 
 /// Pause between two checks if the server accepts writes.
 const ASK: Duration = Duration::from_millis(2);
@@ -39,7 +39,7 @@ const FORGET: Duration = Duration::from_secs(2);
 pub async fn promote(
     paths: &Paths,
     postmaster: &Postmaster,
-    session: &Session,
+    session: &PostgresSession,
     patience: Duration,
     may: impl Fn() -> bool,
 ) -> Result<(), RunError> {
@@ -66,7 +66,7 @@ pub async fn promote(
                 Ok(in_recovery) => !in_recovery,
                 Err(_) if session.is_usable() => false,
                 Err(_) => {
-                    controldata::head(&paths.data_dir).is_some_and(|head| head.state == State::InProduction)
+                    controldata::head(&paths.data_dir).is_some_and(|head| head.state == DbState::InProduction)
                 }
             };
             if writable {
@@ -97,7 +97,7 @@ pub async fn promote(
 }
 
 /// Returns when no WAL was replayed for this time.
-async fn standstill(session: &Session, patience: Duration) {
+async fn standstill(session: &PostgresSession, patience: Duration) {
     let mut before = None;
     loop {
         tokio::time::sleep(patience).await;
@@ -176,7 +176,7 @@ pub fn release(paths: &Paths) -> io::Result<()> {
 /// Removes history files of newer timelines that left `own` before `reached`, the WAL position of
 /// this server. A standby would try to follow them and would not start. Returns the removed
 /// numbers.
-pub fn forget_strangers(paths: &Paths, own: Timeline, reached: Lsn) -> io::Result<Vec<u32>> {
+pub fn remove_foreign_histories(paths: &Paths, own: Timeline, reached: Lsn) -> io::Result<Vec<u32>> {
     let mut forgotten = Vec::new();
     for entry in fs::read_dir(paths.wal())? {
         let file = entry?.path();

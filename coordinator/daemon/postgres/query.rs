@@ -16,24 +16,24 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, NoTls, Row, SimpleQueryMessage, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::postgres::Target;
+use crate::postgres::ConnectTarget;
 
 /// Time limits of a session.
 #[derive(Debug, Clone, Copy)]
-pub struct Terms {
+pub struct SessionTimeouts {
     /// Time limit for connecting and for each query.
     pub deadline: Duration,
     /// The `statement_timeout` of the server. Zero: no limit.
     pub statement_timeout: Duration,
 }
 
-impl Default for Terms {
+impl Default for SessionTimeouts {
     fn default() -> Self {
         Self { deadline: Duration::from_secs(3), statement_timeout: Duration::from_secs(2) }
     }
 }
 
-impl Terms {
+impl SessionTimeouts {
     /// Returns a longer time limit after queries that were too late, up to four times as much.
     /// Otherwise a new session on an overloaded host could never succeed.
     pub fn after_misses(usual: Duration, misses: u32) -> Self {
@@ -42,7 +42,7 @@ impl Terms {
 }
 
 /// A connection to a server.
-pub struct Session {
+pub struct PostgresSession {
     client: Client,
     /// The task of the connection. It ends when the session is dropped.
     _driver: JoinSet<()>,
@@ -56,15 +56,15 @@ pub struct Session {
     looking: tokio::sync::OnceCell<Statement>,
 }
 
-impl std::fmt::Debug for Session {
+impl std::fmt::Debug for PostgresSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Session(version {}, usable {})", self.version, self.is_usable())
     }
 }
 
-impl Session {
+impl PostgresSession {
     /// Connects and reads values that do not change during the session.
-    pub async fn open(target: &Target, terms: Terms) -> Result<Self, QueryError> {
+    pub async fn open(target: &ConnectTarget, terms: SessionTimeouts) -> Result<Self, QueryError> {
         let place = format!("{}:{}", target.host, target.port);
         let opened = async {
             let mut driver = JoinSet::new();
@@ -168,7 +168,7 @@ impl Session {
         self.within(self.deadline, self.client.query(sql, values)).await
     }
 
-    pub(super) async fn look_row(&self) -> Result<Row, QueryError> {
+    pub(super) async fn status_row(&self) -> Result<Row, QueryError> {
         let sql = super::status_query::statement(self.version);
         let ask = async {
             let statement = self.looking.get_or_try_init(|| self.client.prepare(&sql)).await?;
@@ -204,7 +204,7 @@ fn first() -> String {
     )
 }
 
-fn config(target: &Target, terms: Terms, superuser: bool) -> Config {
+fn config(target: &ConnectTarget, terms: SessionTimeouts, superuser: bool) -> Config {
     let mut config = Config::new();
     config.port(target.port).dbname(&target.database).application_name("matriarch");
     if target.host.starts_with('/') {
@@ -232,7 +232,7 @@ fn config(target: &Target, terms: Terms, superuser: bool) -> Config {
 /// Connects to the admin console of a PgBouncer. It accepts only simple queries, and no options at
 /// the login.
 pub async fn open_console(
-    target: &Target,
+    target: &ConnectTarget,
     deadline: Duration,
     driver: &mut JoinSet<()>,
 ) -> Result<Client, QueryError> {
@@ -254,7 +254,11 @@ pub async fn open_console(
 
 /// Connects with settings that only a superuser may use. If the role may not use them, connects
 /// without them.
-async fn connect_to(target: &Target, terms: Terms, driver: &mut JoinSet<()>) -> Result<Client, ConnectError> {
+async fn connect_to(
+    target: &ConnectTarget,
+    terms: SessionTimeouts,
+    driver: &mut JoinSet<()>,
+) -> Result<Client, ConnectError> {
     match connect_with(target, config(target, terms, true), driver).await {
         Err(ConnectError::Postgres(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             connect_with(target, config(target, terms, false), driver).await
@@ -265,17 +269,17 @@ async fn connect_to(target: &Target, terms: Terms, driver: &mut JoinSet<()>) -> 
 
 /// Connects with or without TLS, in the order that `sslmode` defines.
 async fn connect_with(
-    target: &Target,
+    target: &ConnectTarget,
     mut config: Config,
     driver: &mut JoinSet<()>,
 ) -> Result<Client, ConnectError> {
     let options = &target.login.options;
     let attempts = attempts(&target.host, options);
     let order: &[bool] = match attempts {
-        Attempts::Plain => &[false],
-        Attempts::PlainFirst => &[false, true],
-        Attempts::TlsFirst => &[true, false],
-        Attempts::Tls => &[true],
+        TlsAttempts::Plain => &[false],
+        TlsAttempts::PlainFirst => &[false, true],
+        TlsAttempts::TlsFirst => &[true, false],
+        TlsAttempts::Tls => &[true],
     };
     let mut refused = None;
     for encrypted in order.iter().copied() {
@@ -294,7 +298,7 @@ async fn connect_with(
                 // Keep the first error: it belongs to the way that the operator prefers.
                 refused.get_or_insert(error);
             }
-            Err(error) if encrypted && attempts == Attempts::TlsFirst && error.as_db_error().is_none() => {
+            Err(error) if encrypted && attempts == TlsAttempts::TlsFirst && error.as_db_error().is_none() => {
                 refused.get_or_insert(error);
             }
             Err(error) => return Err(refused.unwrap_or(error).into()),
@@ -498,7 +502,7 @@ pub(super) fn cause(error: &dyn std::error::Error) -> String {
 
 /// The order in which connections with and without TLS are tried, as in libpq.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Attempts {
+pub enum TlsAttempts {
     /// Only without TLS.
     Plain,
     /// First without TLS, then with TLS if the server refuses.
@@ -511,25 +515,25 @@ pub enum Attempts {
 
 /// Returns the order for this host and `sslmode`. The default is `prefer`. On the local host, the
 /// default is to try without TLS first, because that is faster and the network is not used.
-pub fn attempts(host: &str, options: &BTreeMap<String, String>) -> Attempts {
+pub fn attempts(host: &str, options: &BTreeMap<String, String>) -> TlsAttempts {
     if host.starts_with('/') {
-        return Attempts::Plain;
+        return TlsAttempts::Plain;
     }
     let is_local = host == "localhost" || host == "::1" || host.starts_with("127.");
     match options.get("sslmode").map(String::as_str) {
-        Some("disable") => Attempts::Plain,
-        Some("allow") => Attempts::PlainFirst,
-        Some("require" | "verify-ca" | "verify-full") => Attempts::Tls,
-        None if is_local => Attempts::PlainFirst,
-        _ => Attempts::TlsFirst,
+        Some("disable") => TlsAttempts::Plain,
+        Some("allow") => TlsAttempts::PlainFirst,
+        Some("require" | "verify-ca" | "verify-full") => TlsAttempts::Tls,
+        None if is_local => TlsAttempts::PlainFirst,
+        _ => TlsAttempts::TlsFirst,
     }
 }
 
 /// Returns the TLS mode of one attempt.
-pub fn mode(encrypted: bool, attempts: Attempts) -> SslMode {
+pub fn mode(encrypted: bool, attempts: TlsAttempts) -> SslMode {
     match (encrypted, attempts) {
         (false, _) => SslMode::Disable,
-        (true, Attempts::Tls) => SslMode::Require,
+        (true, TlsAttempts::Tls) => SslMode::Require,
         (true, _) => SslMode::Prefer,
     }
 }
@@ -560,13 +564,13 @@ mod tests {
         let of = |host: &str, mode: Option<&str>| {
             attempts(host, &mode.map(|mode| ("sslmode".to_owned(), mode.to_owned())).into_iter().collect())
         };
-        assert_eq!(of("/run/pg", Some("require")), Attempts::Plain);
-        assert_eq!(of("db1", None), Attempts::TlsFirst);
-        assert_eq!(of("127.0.0.1", None), Attempts::PlainFirst);
-        assert_eq!(of("127.0.0.1", Some("prefer")), Attempts::TlsFirst);
-        assert_eq!(of("db1", Some("verify-full")), Attempts::Tls);
-        assert_eq!(of("db1", Some("disable")), Attempts::Plain);
-        assert_eq!(mode(true, Attempts::Tls), SslMode::Require);
-        assert_eq!(mode(false, Attempts::PlainFirst), SslMode::Disable);
+        assert_eq!(of("/run/pg", Some("require")), TlsAttempts::Plain);
+        assert_eq!(of("db1", None), TlsAttempts::TlsFirst);
+        assert_eq!(of("127.0.0.1", None), TlsAttempts::PlainFirst);
+        assert_eq!(of("127.0.0.1", Some("prefer")), TlsAttempts::TlsFirst);
+        assert_eq!(of("db1", Some("verify-full")), TlsAttempts::Tls);
+        assert_eq!(of("db1", Some("disable")), TlsAttempts::Plain);
+        assert_eq!(mode(true, TlsAttempts::Tls), SslMode::Require);
+        assert_eq!(mode(false, TlsAttempts::PlainFirst), SslMode::Disable);
     }
 }

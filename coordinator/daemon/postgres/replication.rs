@@ -5,17 +5,17 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use config::Ability;
+use config::VersionFeature;
 use dcs::{Lsn, SystemId, Timeline};
 
 use crate::postgres::conf::{Conf, ConfError};
-use crate::postgres::query::{QueryError, Session};
+use crate::postgres::query::{PostgresSession, QueryError};
 use crate::postgres::start_stop::RunError;
 use crate::postgres::{Paths, Postmaster, conf, start_stop};
 
 /// One line of a history file: a timeline that ended, and its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Switch {
+pub struct TimelineSwitch {
     /// The timeline that ended.
     pub timeline: Timeline,
     /// The position at which it ended.
@@ -26,7 +26,7 @@ pub struct Switch {
 
 /// The timeline history of a server, read with SQL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lineage {
+pub struct TimelineHistory {
     /// The system identifier.
     pub system_id: SystemId,
     /// True if it accepts writes.
@@ -37,23 +37,23 @@ pub struct Lineage {
     /// timeline from the control file and do nothing (F08).
     pub settled: bool,
     /// Its earlier timelines, in ascending order.
-    pub switches: Vec<Switch>,
+    pub switches: Vec<TimelineSwitch>,
 }
 
 /// Parses a history file. Invalid lines are ignored, as in Postgres.
-pub fn parse_history(text: &str) -> Vec<Switch> {
+pub fn parse_history(text: &str) -> Vec<TimelineSwitch> {
     let line = |line: &str| {
         let mut fields = line.splitn(3, '\t');
         let timeline = fields.next()?.trim().parse().ok().map(Timeline)?;
         let at = fields.next()?.trim().parse().ok()?;
-        Some(Switch { timeline, at, reason: fields.next().unwrap_or_default().trim().to_owned() })
+        Some(TimelineSwitch { timeline, at, reason: fields.next().unwrap_or_default().trim().to_owned() })
     };
     text.lines().filter(|text| !text.trim_start().starts_with('#')).filter_map(line).collect()
 }
 
 /// Reads the history file of a timeline in this WAL directory. Returns `None` if there is none, as
 /// for timeline 1.
-pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Switch>>> {
+pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<TimelineSwitch>>> {
     let file = wal.join(format!("{:08X}.history", timeline.0));
     match fs::read_to_string(file) {
         Ok(text) => Ok(Some(parse_history(&text))),
@@ -63,7 +63,7 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Sw
 }
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
-pub async fn lineage(session: &Session) -> Result<Lineage, QueryError> {
+pub async fn lineage(session: &PostgresSession) -> Result<TimelineHistory, QueryError> {
     let state = "SELECT NOT pg_is_in_recovery(), c.timeline_id, \
          CASE WHEN pg_is_in_recovery() THEN c.timeline_id ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END \
@@ -86,12 +86,12 @@ pub async fn lineage(session: &Session) -> Result<Lineage, QueryError> {
         switches = parse_history(text);
     }
     let settled = takes_writes && checkpointed == timeline;
-    Ok(Lineage { system_id: session.system_id(), takes_writes, timeline, settled, switches })
+    Ok(TimelineHistory { system_id: session.system_id(), takes_writes, timeline, settled, switches })
 }
 
 /// How current the data of a server is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reach {
+pub struct DataPosition {
     /// True if it accepts writes or streams.
     pub is_current: bool,
     /// Its timeline. For a role that is not a superuser, a standby shows a new timeline only after
@@ -102,7 +102,7 @@ pub struct Reach {
 }
 
 /// Reads how current a server is. The role must be a superuser or the one for `pg_rewind`.
-pub async fn reach(session: &Session) -> Result<Reach, QueryError> {
+pub async fn reach(session: &PostgresSession) -> Result<DataPosition, QueryError> {
     let question = "SELECT NOT pg_is_in_recovery() OR r.pid IS NOT NULL, \
          CASE WHEN pg_is_in_recovery() THEN greatest(c.timeline_id, r.received_tli, \
            (SELECT min_recovery_end_timeline FROM pg_control_recovery())) ELSE \
@@ -112,7 +112,7 @@ pub async fn reach(session: &Session) -> Result<Reach, QueryError> {
          FROM pg_control_checkpoint() AS c LEFT JOIN pg_stat_get_wal_receiver() AS r ON true";
     let rows = session.simple(question).await?;
     let text = |at: usize| rows.first().and_then(|row| row.get(at)?.as_deref());
-    Ok(Reach {
+    Ok(DataPosition {
         is_current: text(0) == Some("t"),
         timeline: text(1)
             .and_then(|text| text.parse().ok())
@@ -124,7 +124,7 @@ pub async fn reach(session: &Session) -> Result<Reach, QueryError> {
 
 /// The result of changing the upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Followed {
+pub enum UpstreamChange {
     /// The files were already correct. The server was told to reload them anyway.
     Already,
     /// The server reloaded its configuration.
@@ -151,7 +151,7 @@ pub async fn follow(
     conf: &Conf,
     postmaster: &Postmaster,
     version: u32,
-) -> Result<Followed, FollowError> {
+) -> Result<UpstreamChange, FollowError> {
     let settings = || {
         let text = fs::read_to_string(paths.conf()).unwrap_or_default();
         let of = |name: &str| text.lines().find(|line| line.starts_with(name)).map(str::to_owned);
@@ -163,13 +163,13 @@ pub async fn follow(
     // reload.
     start_stop::reload(postmaster)?;
     if !written {
-        return Ok(Followed::Already);
+        return Ok(UpstreamChange::Already);
     }
     let after = settings();
     let source = (&before.0, &before.1) != (&after.0, &after.1);
-    let restart = (source && !Ability::SourceByReload.of(version))
-        || (before.2 != after.2 && !Ability::RestoreByReload.of(version));
-    Ok(if restart { Followed::NeedsRestart } else { Followed::Reloaded })
+    let restart = (source && !VersionFeature::SourceByReload.of(version))
+        || (before.2 != after.2 && !VersionFeature::RestoreByReload.of(version));
+    Ok(if restart { UpstreamChange::NeedsRestart } else { UpstreamChange::Reloaded })
 }
 
 /// Returns the settings in the server's configuration file, without quotes. Empty if there is no

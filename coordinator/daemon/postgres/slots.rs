@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 
 use anyhow::Context as _;
-use config::Ability;
+use config::VersionFeature;
 use dcs::Lsn;
 
-use crate::postgres::query::{QueryError, Session};
+use crate::postgres::query::{PostgresSession, QueryError};
 use crate::postgres::{Paths, Stopped, files};
 
 /// SQLSTATE: the slot already exists.
@@ -20,15 +20,15 @@ const EXISTS: &str = "42710";
 const MISSING: &str = "42704";
 
 /// Creates a physical slot that keeps WAL from now on. Returns `false` if it already exists.
-pub async fn create(session: &Session, name: &str) -> Result<bool, QueryError> {
+pub async fn create(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
     let done = session.query("SELECT pg_create_physical_replication_slot($1, true)", &[&name]).await;
     tolerate(done, EXISTS)
 }
 
 /// Creates a logical slot in the database of the session. An existing slot is not changed.
-pub async fn create_logical(session: &Session, name: &str, plugin: &str) -> Result<(), QueryError> {
+pub async fn create_logical(session: &PostgresSession, name: &str, plugin: &str) -> Result<(), QueryError> {
     // Since version 17, Postgres copies such a slot to standbys (`failover`).
-    let sql = match Ability::SyncsSlots.of(session.version()) {
+    let sql = match VersionFeature::SyncsSlots.of(session.version()) {
         true => "SELECT pg_create_logical_replication_slot($1, $2, false, false, true)",
         false => "SELECT pg_create_logical_replication_slot($1, $2)",
     };
@@ -38,14 +38,14 @@ pub async fn create_logical(session: &Session, name: &str, plugin: &str) -> Resu
 
 /// Advances a slot, at most to the end of the local WAL. A logical slot must belong to the database
 /// of the session.
-pub async fn advance(session: &Session, name: &str, to: Lsn) -> Result<(), QueryError> {
+pub async fn advance(session: &PostgresSession, name: &str, to: Lsn) -> Result<(), QueryError> {
     let sql = "SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots \
                WHERE slot_name = $1 AND NOT active AND coalesce(confirmed_flush_lsn, restart_lsn) < $2::text::pg_lsn";
     session.query(sql, &[&name, &to.to_string()]).await.map(drop)
 }
 
 /// Drops a slot that is not in use. Returns `false` if it does not exist.
-pub async fn drop_slot(session: &Session, name: &str) -> Result<bool, QueryError> {
+pub async fn drop_slot(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
     let done = session.query("SELECT pg_drop_replication_slot($1)", &[&name]).await;
     tolerate(done, MISSING)
 }
@@ -60,7 +60,7 @@ fn tolerate<T>(done: Result<T, QueryError>, code: &str) -> Result<bool, QueryErr
 
 /// A logical slot of the leader, with its state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Original {
+pub struct LeaderSlot {
     /// The name.
     pub name: String,
     /// The database.
@@ -79,7 +79,7 @@ pub struct Original {
     state: Vec<u8>,
 }
 
-impl Original {
+impl LeaderSlot {
     /// Returns the number of a segment from the end of its file name.
     fn number(&self, end: &str) -> Option<u64> {
         let part = |range| u64::from_str_radix(end.get(range)?, 16).ok();
@@ -92,7 +92,7 @@ impl Original {
     }
 }
 
-impl Original {
+impl LeaderSlot {
     /// Marks the slot as synchronised by Postgres (17). Another slot with the same name on the
     /// standby would stop the synchronisation of all slots.
     pub fn give_to_postgres(&mut self) -> anyhow::Result<()> {
@@ -107,8 +107,8 @@ impl Original {
 
 /// Reads logical slots of another server with their state files. Missing slots are left out. The
 /// file is written at checkpoints, so its position may be older, which is safe.
-pub async fn read(session: &Session, names: &[String]) -> Result<Vec<Original>, QueryError> {
-    let failover = if Ability::SyncsSlots.of(session.version()) { "s.failover" } else { "false" };
+pub async fn read(session: &PostgresSession, names: &[String]) -> Result<Vec<LeaderSlot>, QueryError> {
+    let failover = if VersionFeature::SyncsSlots.of(session.version()) { "s.failover" } else { "false" };
     let sql = format!(
         "SELECT s.slot_name::text, s.database::text, s.plugin::text, \
          pg_wal_lsn_diff(s.confirmed_flush_lsn, '0/0')::int8, substr(pg_walfile_name(s.restart_lsn), 9), \
@@ -119,7 +119,7 @@ pub async fn read(session: &Session, names: &[String]) -> Result<Vec<Original>, 
          AND s.restart_lsn IS NOT NULL AND s.confirmed_flush_lsn IS NOT NULL AND s.slot_name = ANY($1)"
     );
     let read = |row: &tokio_postgres::Row| {
-        Some(Original {
+        Some(LeaderSlot {
             name: row.try_get(0).ok()?,
             database: row.try_get(1).ok()?,
             plugin: row.try_get(2).ok()?,
@@ -136,7 +136,7 @@ pub async fn read(session: &Session, names: &[String]) -> Result<Vec<Original>, 
 
 /// Returns the number of local slots, the replay position, and whether Postgres synchronises slots
 /// from the leader.
-pub async fn room(session: &Session) -> Result<(usize, Lsn, bool), QueryError> {
+pub async fn room(session: &PostgresSession) -> Result<(usize, Lsn, bool), QueryError> {
     let sql = "SELECT (SELECT count(*) FROM pg_replication_slots), \
                coalesce(pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), 0)::int8, \
                coalesce(current_setting('sync_replication_slots', true)::bool, false)";
@@ -156,7 +156,7 @@ const FETCHED: &str = ".fetched";
 
 /// Returns true if this server has all WAL that a copy of the slot would need, up to the replay
 /// position.
-pub fn has_wal(paths: &Paths, original: &Original, replayed: Lsn) -> io::Result<bool> {
+pub fn has_wal(paths: &Paths, original: &LeaderSlot, replayed: Lsn) -> io::Result<bool> {
     let here = numbers(original, &segments(paths)?);
     Ok(original.needs(replayed).is_some_and(|mut numbers| numbers.all(|number| here.contains_key(&number))))
 }
@@ -165,8 +165,8 @@ pub fn has_wal(paths: &Paths, original: &Original, replayed: Lsn) -> io::Result<
 /// removed, or be older than this standby. `install` must rename them later. Returns their names.
 pub async fn fetch(
     paths: &Paths,
-    leader: &Session,
-    original: &Original,
+    leader: &PostgresSession,
+    original: &LeaderSlot,
     replayed: Lsn,
 ) -> anyhow::Result<Vec<String>> {
     let here = numbers(original, &segments(paths)?);
@@ -204,7 +204,7 @@ pub async fn fetch(
 }
 
 /// Returns segments by their number. If there are several timelines, the newest one counts.
-fn numbers(original: &Original, names: &[String]) -> BTreeMap<u64, String> {
+fn numbers(original: &LeaderSlot, names: &[String]) -> BTreeMap<u64, String> {
     let mut sorted: Vec<&String> = names.iter().filter(|name| is_segment(name)).collect();
     sorted.sort();
     sorted.into_iter().filter_map(|name| Some((original.number(name.get(8..)?)?, name.clone()))).collect()
@@ -250,7 +250,7 @@ fn segments(paths: &Paths) -> io::Result<Vec<String>> {
 
 /// Copies a slot into the directory of a stopped server, and syncs it. An existing slot is kept. If
 /// a crash interrupts this, Postgres removes the temporary directory at its next start.
-pub fn put(paths: &Paths, _proof: &Stopped, original: &Original) -> io::Result<()> {
+pub fn put(paths: &Paths, _proof: &Stopped, original: &LeaderSlot) -> io::Result<()> {
     let slots = paths.data_dir.join("pg_replslot");
     let (place, temporary) = (slots.join(&original.name), slots.join(format!("{}.tmp", original.name)));
     if place.try_exists()? {
@@ -339,7 +339,7 @@ mod tests {
         fs::create_dir(paths.wal()).unwrap();
         let put = |name: &str| fs::write(paths.wal().join(name), "").unwrap();
         let is_complete = |segment: &str| {
-            let original = Original {
+            let original = LeaderSlot {
                 name: "s".to_owned(),
                 database: "postgres".to_owned(),
                 plugin: "pgoutput".to_owned(),
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_not_touched() {
+    fn an_unknown_slot_file_is_not_changed() {
         for (at, value) in [(0, 0), (4, 0), (8, 6), (0x50, 6), (FAILOVER, 0)] {
             let mut other = written();
             other[at] = value;

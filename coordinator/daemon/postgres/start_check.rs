@@ -13,9 +13,9 @@ use config::quantity;
 
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
-use crate::postgres::parameters::Complaint;
-use crate::postgres::query::{Session, Terms};
-use crate::postgres::{Paths, Target, conf, off_loop};
+use crate::postgres::parameters::ConfigErrorMessage;
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{ConnectTarget, Paths, conf, off_loop};
 
 /// Time limit for `postgres -C`.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -26,8 +26,8 @@ const NO_FILE: &str = "58P01";
 pub async fn obstacle(
     paths: &Paths,
     command_line: &BTreeMap<String, String>,
-    session: Option<&Session>,
-    server: &Target,
+    session: Option<&PostgresSession>,
+    server: &ConnectTarget,
 ) -> Option<String> {
     let read = Program::new(paths.program("postgres"))
         .args(["-C", "shared_preload_libraries"])
@@ -43,7 +43,7 @@ pub async fn obstacle(
     };
     if answer.code != Some(0) {
         return Some(
-            Complaint::read(&answer.errors()).map_or_else(|| answer.tail(), |complaint| complaint.0),
+            ConfigErrorMessage::read(&answer.errors()).map_or_else(|| answer.tail(), |complaint| complaint.0),
         );
     }
     let libraries = answer.text();
@@ -60,7 +60,7 @@ pub async fn obstacle(
 /// Returns a parameter that is too low for the replication slots or the prepared transactions of
 /// this server. Postgres finds that only when it reads them from disk at a start.
 pub async fn too_low_for_the_data(
-    session: &Session,
+    session: &PostgresSession,
     parameters: &BTreeMap<String, String>,
 ) -> Option<String> {
     let rows = session
@@ -89,7 +89,7 @@ pub async fn too_low_for_the_data(
 }
 
 /// Returns the first invalid line of `pg_hba.conf`.
-async fn access_rule(session: &Session) -> Option<String> {
+async fn access_rule(session: &PostgresSession) -> Option<String> {
     let rows = session
         .simple("SELECT line_number, error, current_setting('hba_file') FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1")
         .await;
@@ -99,7 +99,7 @@ async fn access_rule(session: &Session) -> Option<String> {
 }
 
 /// Returns a library in `shared_preload_libraries` that is not installed.
-async fn missing_library(session: &Session, server: &Target, wanted: &str) -> Option<String> {
+async fn missing_library(session: &PostgresSession, server: &ConnectTarget, wanted: &str) -> Option<String> {
     let rows = session.simple("SHOW shared_preload_libraries").await.ok()?;
     let loaded = rows.first()?.first().cloned().flatten().unwrap_or_default();
     let names = |list: &str| -> Vec<String> {
@@ -112,7 +112,7 @@ async fn missing_library(session: &Session, server: &Target, wanted: &str) -> Op
         return None;
     }
     // Use a new session, because the library may change or end it.
-    let trial = Session::open(server, Terms::default()).await.ok()?;
+    let trial = PostgresSession::open(server, SessionTimeouts::default()).await.ok()?;
     for name in new {
         let loading = trial.simple(&format!("LOAD '{}'", name.replace('\'', "''"))).await;
         if loading.is_err_and(|error| error.code() == Some(NO_FILE)) {
@@ -151,7 +151,7 @@ pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
 /// Starts the server once and returns its error about the settings.
 async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) -> Option<String> {
     let (of, wanted) = (paths.clone(), conf.clone());
-    let made = off_loop(move || Scratch::make(&of, &wanted)).await;
+    let made = off_loop(move || ScratchDir::make(&of, &wanted)).await;
     let scratch = match made {
         Ok(scratch) => scratch,
         Err(error) => {
@@ -195,7 +195,7 @@ async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) 
     let usual = ["starting PostgreSQL", "listening on"];
     let telling: Vec<&str> =
         lines.into_iter().filter(|line| !usual.iter().any(|word| line.contains(word))).collect();
-    let why = Complaint::read(&telling.join("\n"))?.0;
+    let why = ConfigErrorMessage::read(&telling.join("\n"))?.0;
     // The running server may have changed the control file during the copy.
     (!why.contains("control file")).then_some(why)
 }
@@ -237,9 +237,9 @@ fn log_directory(paths: &Paths, conf: &Conf) -> Option<String> {
 }
 
 /// A directory that looks like a data directory, but has no data.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     fn make(paths: &Paths, conf: &Conf) -> io::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name =

@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use config::Ability;
+use config::VersionFeature;
 use fencing::cgroup;
 use fencing::process_table::STARTED;
 use rustix::process::Signal;
@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use crate::os::program::{CommandError, Program};
 use crate::postgres::paths::{note_places, remove_stale_locks};
 use crate::postgres::process::{PidFile, ProcessError};
-use crate::postgres::progress::{Patience, lingers};
+use crate::postgres::progress::{ShutdownTimeout, lingers};
 use crate::postgres::{Paths, Postmaster, Stopped, files, off_loop, process, promote};
 
 /// Pause between two checks of a starting or stopping server.
@@ -75,7 +75,7 @@ pub enum RunError {
 
 /// The role in which a server is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
+pub enum StartRole {
     /// A standby, with `standby.signal`. It is read-only until it is promoted.
     Standby,
     /// A primary, which accepts writes after recovery. Only for a leader that is started again.
@@ -90,7 +90,7 @@ pub enum Start {
 pub async fn start(
     paths: &Paths,
     stopped: Stopped,
-    start: Start,
+    start: StartRole,
     command_line: &BTreeMap<String, String>,
     may: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
@@ -119,7 +119,7 @@ pub async fn start(
     let postmaster =
         Postmaster::open(pid).map_err(|_| RunError::Ended { log: log_tail(&paths.log, from) })?;
     // If this is not permitted, the processes are killed one by one later.
-    let _ = tokio::time::timeout(ENCLOSE, off_loop(move || cgroup::enclose(pid))).await;
+    let _ = tokio::time::timeout(ENCLOSE, off_loop(move || cgroup::move_into_own_cgroup(pid))).await;
     Ok(postmaster.logging_from(from))
 }
 
@@ -148,18 +148,18 @@ pub fn syncs_at_once(paths: &Paths) -> bool {
         [paths.conf(), paths.base_conf(), paths.data_dir.join("postgresql.auto.conf")].iter().any(|file| {
             read(file).lines().any(|line| line.trim_start().starts_with("recovery_init_sync_method"))
         });
-    Ability::SyncsAtOnce.of_major(version) && kernel >= (5, 8) && !is_set
+    VersionFeature::SyncsAtOnce.of_major(version) && kernel >= (5, 8) && !is_set
 }
 
-fn prepare(paths: &Paths, start: Start) -> io::Result<fs::File> {
+fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
     let mode = files::mode_for(&paths.data_dir);
     match start {
-        Start::Standby => {
+        StartRole::Standby => {
             files::write_if_changed(&paths.standby_signal(), b"", mode)?;
         }
-        Start::Primary | Start::Restored => drop(files::remove(&paths.standby_signal())?),
+        StartRole::Primary | StartRole::Restored => drop(files::remove(&paths.standby_signal())?),
     }
-    if start != Start::Restored {
+    if start != StartRole::Restored {
         files::remove(&paths.recovery_signal())?;
     }
     // Remove an old promotion request, so that it does not promote this server.
@@ -192,7 +192,7 @@ pub async fn wait_ready(paths: &Paths, postmaster: &Postmaster, deadline: Durati
 
 /// The shutdown mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
+pub enum ShutdownMode {
     /// Fast: ends sessions, writes a checkpoint, and sends all WAL to connected standbys.
     Fast,
     /// Like `Fast`, but does not wait for standbys that do not answer. They get the missing WAL
@@ -204,7 +204,7 @@ pub enum Stop {
 
 /// The result of a shutdown.
 #[derive(Debug)]
-pub struct Halted {
+pub struct ShutdownResult {
     /// Proof that no process of the instance is left.
     pub proof: Stopped,
     /// Why the server was killed. `None` if it stopped cleanly. After a kill it needs crash
@@ -213,10 +213,10 @@ pub struct Halted {
 }
 
 /// Tells the server to stop, and returns at once.
-fn begin_stop(postmaster: &Postmaster, stop: Stop) -> Result<(), RunError> {
+fn begin_stop(postmaster: &Postmaster, stop: ShutdownMode) -> Result<(), RunError> {
     let signal = match stop {
-        Stop::Fast | Stop::ForRestart => Signal::INT,
-        Stop::Immediate => Signal::QUIT,
+        ShutdownMode::Fast | ShutdownMode::ForRestart => Signal::INT,
+        ShutdownMode::Immediate => Signal::QUIT,
     };
     match postmaster.signal(signal) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RunError::Signal(error)),
@@ -229,9 +229,9 @@ fn begin_stop(postmaster: &Postmaster, stop: Stop) -> Result<(), RunError> {
 pub async fn stop(
     paths: &Paths,
     postmaster: &Postmaster,
-    stop: Stop,
-    patience: impl Into<Patience>,
-) -> Result<Halted, RunError> {
+    stop: ShutdownMode,
+    patience: impl Into<ShutdownTimeout>,
+) -> Result<ShutdownResult, RunError> {
     begin_stop(postmaster, stop)?;
     let killed = tokio::select! {
         () = postmaster.exited() => None,
@@ -239,10 +239,10 @@ pub async fn stop(
         () = frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
         () = deaf(paths, postmaster, stop) => Some("its postmaster does not react"),
         // The last checkpoint is written, so crash recovery is not needed.
-        () = lingers(paths), if stop == Stop::ForRestart => None,
+        () = lingers(paths), if stop == ShutdownMode::ForRestart => None,
     };
     let proof = process::kill_all(paths, KILL_DEADLINE).await?;
-    Ok(Halted { proof, killed })
+    Ok(ShutdownResult { proof, killed })
 }
 
 /// Returns when the postmaster is suspended by a signal, because it then ignores the shutdown.
@@ -255,11 +255,11 @@ async fn frozen(postmaster: &Postmaster) {
 
 /// Returns if the postmaster does not react to the shutdown. It should first write `stopping` to
 /// its PID file.
-async fn deaf(paths: &Paths, postmaster: &Postmaster, stop: Stop) {
+async fn deaf(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
     let patience = match stop {
         // After a kill, recovery takes longer, so give a busy host more time.
-        Stop::Fast | Stop::ForRestart => Duration::from_secs(3),
-        Stop::Immediate => Duration::from_millis(500),
+        ShutdownMode::Fast | ShutdownMode::ForRestart => Duration::from_secs(3),
+        ShutdownMode::Immediate => Duration::from_millis(500),
     };
     let noted = async {
         let mut quick_check = tokio::time::interval(GLANCE);

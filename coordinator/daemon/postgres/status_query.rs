@@ -4,14 +4,14 @@
 use std::io;
 use std::time::Duration;
 
-use config::Ability;
+use config::VersionFeature;
 use dcs::{Lsn, SystemId, Timeline};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::postgres::Target;
-use crate::postgres::query::{QueryError, Session};
+use crate::postgres::ConnectTarget;
+use crate::postgres::query::{PostgresSession, QueryError};
 
 /// The status of a running server.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,7 +33,7 @@ pub struct ServerStatus {
     /// Standby: true if replay is paused.
     pub replay_paused: bool,
     /// Standby: the WAL receiver, if it runs.
-    pub receiver: Option<Receiver>,
+    pub receiver: Option<WalReceiverRow>,
     /// True if `restore_command` is set.
     pub restores: bool,
     /// The timeline of the last checkpoint or restart point.
@@ -44,9 +44,9 @@ pub struct ServerStatus {
     /// Standby: true if it has replayed all local WAL and waits for more.
     pub quiet: bool,
     /// The standbys and backups that stream from this server.
-    pub senders: Vec<Sender>,
+    pub senders: Vec<WalSenderRow>,
     /// The replication slots of this server.
-    pub slots: Vec<Slot>,
+    pub slots: Vec<SlotRow>,
     /// PostgreSQL 17: true if a standby synchronises failover slots from its primary.
     pub syncs_slots: bool,
     /// The system identifier.
@@ -69,7 +69,7 @@ impl ServerStatus {
 
 /// A running WAL receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Receiver {
+pub struct WalReceiverRow {
     /// The state: `streaming`, `waiting` …
     pub status: String,
     /// Host of the upstream.
@@ -88,7 +88,7 @@ pub struct Receiver {
 
 /// A standby or a backup that streams from this server.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Sender {
+pub struct WalSenderRow {
     /// PID of its WAL sender on this server.
     pub pid: i32,
     /// The role of the login.
@@ -117,7 +117,7 @@ pub struct Sender {
 
 /// A replication slot.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Slot {
+pub struct SlotRow {
     /// The name.
     pub name: String,
     /// `physical` or `logical`.
@@ -153,7 +153,7 @@ pub struct Slot {
 
 /// Returns the statement for this Postgres version.
 pub(super) fn statement(version: u32) -> String {
-    let failover = match Ability::SyncsSlots.of(version) {
+    let failover = match VersionFeature::SyncsSlots.of(version) {
         true => ", 'failover', s.failover, 'synced', s.synced",
         false => "",
     };
@@ -206,10 +206,10 @@ fn bytes(lsn: &str) -> String {
     format!("pg_wal_lsn_diff({lsn}, '0/0')::int8")
 }
 
-impl Session {
+impl PostgresSession {
     /// Reads the status of the server.
     pub async fn look(&self) -> Result<ServerStatus, QueryError> {
-        let row = self.look_row().await?;
+        let row = self.status_row().await?;
         let lsn = |name: &'static str| {
             let value: i64 = row.try_get(name).map_err(|_| QueryError::Answer(name))?;
             Ok::<_, QueryError>(Lsn(value.cast_unsigned()))
@@ -222,7 +222,7 @@ impl Session {
         let json =
             |name: &'static str| row.try_get::<_, Option<&str>>(name).map_err(|_| QueryError::Answer(name));
         let in_recovery = flag("in_recovery")?;
-        let receiver: Option<Receiver> = read(json("receiver")?, "receiver")?;
+        let receiver: Option<WalReceiverRow> = read(json("receiver")?, "receiver")?;
         let checkpoint_timeline = timeline("checkpoint_timeline")?;
         let written = timeline("timeline")?;
         let replayed = timeline("replayed_timeline")?;
@@ -266,7 +266,7 @@ const ASK: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// Returns when the server answers a new connection. This needs no login and no free connection
 /// slot, and leaves no line in the server's log.
-pub async fn knock(target: &Target, deadline: Duration) -> io::Result<()> {
+pub async fn knock(target: &ConnectTarget, deadline: Duration) -> io::Result<()> {
     let knocking = async {
         if target.host.starts_with('/') {
             let socket = format!("{}/.s.PGSQL.{}", target.host, target.port);

@@ -11,7 +11,7 @@ use crate::postgres::{Paths, files};
 
 /// The unfinished work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub enum UnfinishedWork {
     /// A bootstrap. It ends when the server runs and the store contains the new cluster.
     Bootstrap,
     /// A rewind. It ends when Postgres has passed its old WAL position.
@@ -23,7 +23,7 @@ pub enum Work {
 
 /// Content of a mark.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct UnfinishedMark {
     /// Description of the work, for the operator.
     pub what: String,
     /// For a rewind: the WAL position of the server before it, in bytes. The server neither votes
@@ -43,7 +43,7 @@ pub struct Mark {
     pub log: Option<PathBuf>,
 }
 
-impl Work {
+impl UnfinishedWork {
     fn path(self, paths: &Paths) -> PathBuf {
         paths.beside(match self {
             Self::Bootstrap => ".bootstrap",
@@ -53,7 +53,7 @@ impl Work {
     }
 
     /// Writes the mark and syncs it to disk.
-    pub fn mark(self, paths: &Paths, mark: &Mark) -> io::Result<()> {
+    pub fn mark(self, paths: &Paths, mark: &UnfinishedMark) -> io::Result<()> {
         files::write(&self.path(paths), &serde_json::to_vec(mark)?, 0o600)
     }
 
@@ -63,11 +63,11 @@ impl Work {
     }
 
     /// Reads the mark. A damaged mark still counts.
-    pub fn read(self, paths: &Paths) -> io::Result<Option<Mark>> {
+    pub fn read(self, paths: &Paths) -> io::Result<Option<UnfinishedMark>> {
         match fs::read(self.path(paths)) {
-            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).unwrap_or_else(|_| Mark {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).unwrap_or_else(|_| UnfinishedMark {
                 what: "something that can no longer be read".to_owned(),
-                ..Mark::default()
+                ..UnfinishedMark::default()
             }))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -83,14 +83,17 @@ mod tests {
     fn a_mark_is_there_until_cleared_even_if_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
-        let mark = Mark { what: "rewind from n2".into(), floor: Some(7), ..Mark::default() };
-        assert_eq!(Work::Rewind.read(&paths).unwrap(), None);
-        Work::Rewind.mark(&paths, &mark).unwrap();
-        assert_eq!(Work::Rewind.read(&paths).unwrap(), Some(mark));
-        assert_eq!(Work::Bootstrap.read(&paths).unwrap(), None);
+        let mark =
+            UnfinishedMark { what: "rewind from n2".into(), floor: Some(7), ..UnfinishedMark::default() };
+        assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap(), None);
+        UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
+        assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap(), Some(mark));
+        assert_eq!(UnfinishedWork::Bootstrap.read(&paths).unwrap(), None);
         fs::write(dir.path().join("pg.rewind"), "{").unwrap();
-        assert!(Work::Rewind.read(&paths).unwrap().is_some_and(|mark| !mark.done));
-        assert!(Work::Rewind.clear(&paths).unwrap() && !Work::Rewind.clear(&paths).unwrap());
-        assert_eq!(Work::Rewind.read(&paths).unwrap(), None);
+        assert!(UnfinishedWork::Rewind.read(&paths).unwrap().is_some_and(|mark| !mark.done));
+        assert!(
+            UnfinishedWork::Rewind.clear(&paths).unwrap() && !UnfinishedWork::Rewind.clear(&paths).unwrap()
+        );
+        assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap(), None);
     }
 }

@@ -5,19 +5,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::audit;
-use api::audit::Act;
-use api::command::{Consultation, Reply};
-use api::identity::Identity as Caller;
-use coordinator::data_dir::approval::{Approval, Deed, Denial, Identity, Level, Request, Subject};
-use coordinator::data_dir::{Leave, approval};
+use api::audit::AuditEvent;
+use api::command::{ApprovalCommand, CommandReply};
+use api::identity::CallerIdentity;
+use coordinator::data_dir::approval::{
+    Approval, ApprovalDenial, ApprovalLevel, ApprovalRequest, ApprovalSubject, ProtectedAction, VerifiedUser,
+};
+use coordinator::data_dir::{PurgeAuthorization, approval};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::data_dir::approvals::{HOUR, Kept, NotAgreed};
-use crate::data_dir::{CustodyError, approvals, approvals as book, audit as journal, list, purge};
-use crate::jobs::purge::Order;
-use crate::jobs::quarantine_worker::Errand;
+use crate::data_dir::approvals::{ApprovalError, HOUR, StoredApproval};
+use crate::data_dir::{DataDirError, approvals, approvals as book, audit as journal, list, purge};
+use crate::jobs::purge::PurgeOrder;
+use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::postgres::{Paths, off_loop};
 use crate::rest::CommandRunner;
 use crate::{data_dir, jobs};
@@ -27,15 +29,15 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 impl CommandRunner {
     /// Handles `/approvals` and its sub-paths.
-    pub(super) async fn consult(&self, consultation: Consultation) -> Reply {
+    pub(super) async fn handle_approvals(&self, consultation: ApprovalCommand) -> CommandReply {
         match consultation {
-            Consultation::List => self.list().await,
-            Consultation::Ask { by, act, object, reason } => self.ask(by, &act, object, reason).await,
-            Consultation::Agree { by, ticket, saw, words } => self.agree(by, ticket, saw, words).await,
+            ApprovalCommand::List => self.list().await,
+            ApprovalCommand::Ask { by, act, object, reason } => self.ask(by, &act, object, reason).await,
+            ApprovalCommand::Agree { by, ticket, saw, words } => self.agree(by, ticket, saw, words).await,
         }
     }
 
-    async fn list(&self) -> Reply {
+    async fn list(&self) -> CommandReply {
         let paths = self.records.paths.clone();
         let (kept, object) = match told(move || Ok((book::read(&paths)?, book::data_directory(&paths)))).await
         {
@@ -43,17 +45,23 @@ impl CommandRunner {
             Err(reply) => return reply,
         };
         let now = book::clocks();
-        let standing = |deed: Deed| {
+        let standing = |deed: ProtectedAction| {
             let (request, by, at) = book::standing(&kept, deed, &object, now.as_ref()?)?;
             let until = time(at.wall.saturating_add(HOUR.as_secs().cast_signed()));
             Some(json!({"by": [name(&request.requester), name(&by)], "until": until}))
         };
         let rows: Vec<Value> = kept.iter().map(row).collect();
-        let (unprotected, lose) = (standing(Deed::Unprotect), standing(Deed::Lose));
-        Reply::json(200, json!({"requests": rows, "unprotected": unprotected, "lose": lose}))
+        let (unprotected, lose) = (standing(ProtectedAction::Unprotect), standing(ProtectedAction::Lose));
+        CommandReply::json(200, json!({"requests": rows, "unprotected": unprotected, "lose": lose}))
     }
 
-    async fn ask(&self, by: Caller, act: &str, object: Option<String>, reason: String) -> Reply {
+    async fn ask(
+        &self,
+        by: CallerIdentity,
+        act: &str,
+        object: Option<String>,
+        reason: String,
+    ) -> CommandReply {
         let by = identity(by);
         let (subject, level) = match self.subject(act, object).await {
             Ok(subject) => subject,
@@ -68,7 +76,7 @@ impl CommandRunner {
         };
         let (outcome, reply) = match done {
             Ok(request) => {
-                if level == Level::Confirm {
+                if level == ApprovalLevel::Confirm {
                     tracing::warn!(
                         "{} asks to {act} {}: to confirm it, type the words: {}",
                         name(&by),
@@ -78,7 +86,10 @@ impl CommandRunner {
                 } else {
                     tracing::warn!("{} asks to {act} {}: {reason}", name(&by), subject.object);
                 }
-                (format!("waits, ticket {:032x}", request.ticket), Reply::json(202, row(&fresh(request))))
+                (
+                    format!("waits, ticket {:032x}", request.ticket),
+                    CommandReply::json(202, row(&fresh(request))),
+                )
             }
             Err(error) => (format!("denied: {error}"), denied(&error)),
         };
@@ -87,62 +98,69 @@ impl CommandRunner {
     }
 
     /// The subject of an action, and who must approve it.
-    async fn subject(&self, act: &str, object: Option<String>) -> Result<(Subject, Level), Reply> {
+    async fn subject(
+        &self,
+        act: &str,
+        object: Option<String>,
+    ) -> Result<(ApprovalSubject, ApprovalLevel), CommandReply> {
         let status = self.status.borrow().clone();
         let node = || status.name.to_string();
-        let deed = Deed::ALL.into_iter().find(|deed| deed.word() == act);
+        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.word() == act);
         let subject = match (deed, object) {
-            (Some(deed @ Deed::Purge), Some(entry)) => {
+            (Some(deed @ ProtectedAction::Purge), Some(entry)) => {
                 let level = self.weigh(&entry).await?;
                 let object = book::named(&purge::held(&self.records.quarantine.join(entry)));
-                return Ok((Subject { deed, place: node(), object }, level));
+                return Ok((ApprovalSubject { deed, place: node(), object }, level));
             }
-            (Some(Deed::Purge), None) => {
-                return Err(Reply::text(400, "object is missing: name the entry of the quarantine"));
+            (Some(ProtectedAction::Purge), None) => {
+                return Err(CommandReply::text(400, "object is missing: name the entry of the quarantine"));
             }
-            (Some(deed @ (Deed::Unprotect | Deed::Lose)), None) => {
-                Subject { deed, place: node(), object: book::data_directory(&self.records.paths) }
+            (Some(deed @ (ProtectedAction::Unprotect | ProtectedAction::Lose)), None) => {
+                ApprovalSubject { deed, place: node(), object: book::data_directory(&self.records.paths) }
             }
-            (Some(deed @ Deed::Forget), None) => {
+            (Some(deed @ ProtectedAction::Forget), None) => {
                 let records = format!("the records of the cluster {}", status.scope);
-                Subject { deed, place: node(), object: records }
+                ApprovalSubject { deed, place: node(), object: records }
             }
             (Some(_), Some(_)) => {
-                return Err(Reply::text(400, format!("{act} is about this node's own: leave object out")));
+                return Err(CommandReply::text(
+                    400,
+                    format!("{act} is about this node's own: leave object out"),
+                ));
             }
             _ => {
-                return Err(Reply::text(
+                return Err(CommandReply::text(
                     400,
                     format!("act should be unprotect, lose, forget or purge, not {act:?}"),
                 ));
             }
         };
         // Assume the worst case, because nothing is known about the data.
-        let stakes = approval::Stakes {
+        let stakes = approval::AffectedData {
             leader: false,
             copies: None,
             min_copies: 0,
-            unique: approval::Unique::Unknown,
+            unique: approval::WalAtRisk::Unknown,
         };
         let level = approval::level(subject.deed, &stakes);
         Ok((subject, level))
     }
 
     /// Who must approve the deletion of a quarantine entry.
-    async fn weigh(&self, entry: &str) -> Result<Level, Reply> {
+    async fn weigh(&self, entry: &str) -> Result<ApprovalLevel, CommandReply> {
         let (answer, said) = oneshot::channel();
-        let errand = Errand::Weigh { entry: entry.to_owned(), answer };
-        let sent = self.errands.send(errand).await;
+        let quarantine_task = QuarantineTask::Weigh { entry: entry.to_owned(), answer };
+        let sent = self.quarantine_tasks.send(quarantine_task).await;
         match said.await {
-            Ok(said) if sent.is_ok() => said.map_err(|why| Reply::text(409, why)),
-            _ => Err(Reply::text(503, "the node is stopping; try again")),
+            Ok(said) if sent.is_ok() => said.map_err(|why| CommandReply::text(409, why)),
+            _ => Err(CommandReply::text(503, "the node is stopping; try again")),
         }
     }
 
     /// Returns true if the subject has not changed since the person saw it.
-    async fn is_present(&self, seen: &Subject) -> bool {
+    async fn is_present(&self, seen: &ApprovalSubject) -> bool {
         match seen.deed {
-            Deed::Purge => {
+            ProtectedAction::Purge => {
                 let here = seen.place == self.status.borrow().name.as_str();
                 here && self.records.entry(&seen.object).await.is_some()
             }
@@ -152,20 +170,27 @@ impl CommandRunner {
 
     /// Deletes a quarantine entry. If this takes longer than [`PATIENCE`], the answer says that it
     /// continues.
-    async fn purge(&self, request: &Request, by: &Identity) -> Result<String, String> {
+    async fn purge(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
         let object = &request.subject.object;
         let found = self.records.entry(object).await;
         let (entry, identity) = found.ok_or_else(|| format!("{object} is not there any more"))?;
         let (who, leave) = match request.level {
-            Level::TwoPerson => (format!("{} and {}", name(&request.requester), name(by)), Leave::TwoPeople),
-            Level::Confirm | Level::Auto => (name(by), Leave::OnePerson),
+            ApprovalLevel::TwoPerson => {
+                (format!("{} and {}", name(&request.requester), name(by)), PurgeAuthorization::TwoPeople)
+            }
+            ApprovalLevel::Confirm | ApprovalLevel::Auto => (name(by), PurgeAuthorization::OnePerson),
         };
         let (answer, done) = oneshot::channel();
-        let order =
-            Order { entry: entry.clone(), identity: Some(identity), leave, who, why: request.reason.clone() };
+        let order = PurgeOrder {
+            entry: entry.clone(),
+            identity: Some(identity),
+            leave,
+            who,
+            why: request.reason.clone(),
+        };
         let stopping = |_| "the node is stopping; ask again".to_owned();
-        self.errands
-            .send(Errand::Purge { order, answer })
+        self.quarantine_tasks
+            .send(QuarantineTask::Purge { order, answer })
             .await
             .map_err(|_| "the node is stopping; ask again")?;
         match tokio::time::timeout(PATIENCE, done).await {
@@ -176,22 +201,24 @@ impl CommandRunner {
         }
     }
 
-    async fn agree(&self, by: Caller, ticket: u128, saw: [String; 3], words: String) -> Reply {
+    async fn agree(&self, by: CallerIdentity, ticket: u128, saw: [String; 3], words: String) -> CommandReply {
         let by = identity(by);
         let [act, place, object] = saw;
-        let deed = Deed::ALL.into_iter().find(|deed| deed.word() == act);
-        let subject = match deed.map(|deed| Subject { deed, place, object }) {
+        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.word() == act);
+        let subject = match deed.map(|deed| ApprovalSubject { deed, place, object }) {
             Some(seen) if self.is_present(&seen).await => Some(seen),
             _ => None,
         };
         // If the subject is gone or has changed, the approval is not valid.
-        let Some(subject) = subject else { return denied(&NotAgreed::Denied(Denial::OtherSubject)) };
+        let Some(subject) = subject else {
+            return denied(&ApprovalError::Denied(ApprovalDenial::OtherSubject));
+        };
         let given = Approval { ticket, subject: subject.clone(), by: by.clone(), words };
         let paths = self.records.paths.clone();
         let taken = told(move || {
             Ok(match book::clocks() {
                 Some(now) => book::agree(&paths, given, &now),
-                None => Err(NotAgreed::NoClock),
+                None => Err(ApprovalError::NoClock),
             })
         });
         let (reason, outcome, reply) = match taken.await {
@@ -210,8 +237,8 @@ impl CommandRunner {
                     name(&by)
                 );
                 let reply = match done {
-                    Ok(outcome) => Reply::json(200, json!({"outcome": outcome})),
-                    Err(problem) => Reply::text(503, problem),
+                    Ok(outcome) => CommandReply::json(200, json!({"outcome": outcome})),
+                    Err(problem) => CommandReply::text(503, problem),
                 };
                 (request.reason, outcome, reply)
             }
@@ -221,22 +248,26 @@ impl CommandRunner {
     }
 
     /// Executes an approved action and returns its result.
-    async fn carry_out(&self, request: &Request, by: &Identity) -> Result<String, String> {
+    async fn carry_out(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
         let minutes = HOUR.as_secs() / 60;
         match request.subject.deed {
             // The approval is stored on disk and is checked when it is needed.
-            Deed::Unprotect => Ok(format!("deletion protection is off here for {minutes} minutes")),
-            Deed::Lose => Ok(format!(
+            ProtectedAction::Unprotect => {
+                Ok(format!("deletion protection is off here for {minutes} minutes"))
+            }
+            ProtectedAction::Lose => Ok(format!(
                 "what only this data directory has may go into the quarantine with it: within {minutes} minutes, by matriarchctl reinit"
             )),
-            Deed::Forget => {
+            ProtectedAction::Forget => {
                 let who = json!({"by": [name(&request.requester), name(by)], "why": request.reason});
                 let done = self.dcs.unprotect(&who.to_string(), HOUR).await;
                 done.map(|()| format!("the cluster's records are not protected for {minutes} minutes"))
                     .map_err(|error| format!("{error}: ask again when the store answers"))
             }
-            Deed::Purge => self.purge(request, by).await,
-            Deed::Retire | Deed::Restore => Err("this action cannot be requested here".to_owned()),
+            ProtectedAction::Purge => self.purge(request, by).await,
+            ProtectedAction::Retire | ProtectedAction::Restore => {
+                Err("this action cannot be requested here".to_owned())
+            }
         }
     }
 
@@ -244,13 +275,13 @@ impl CommandRunner {
         &self,
         what: &str,
         act: &str,
-        by: &Identity,
-        subject: &Subject,
+        by: &VerifiedUser,
+        subject: &ApprovalSubject,
         why: String,
         outcome: String,
     ) {
         let (me, paths) = (self.status.borrow().name.clone(), self.records.paths.clone());
-        let line = Act {
+        let line = AuditEvent {
             act: format!("{what} {act}"),
             who: name(by),
             what: subject.object.clone(),
@@ -265,20 +296,20 @@ impl CommandRunner {
             tracing::error!("the audit log lacks a request or an approval: {error}");
         }
         let known = self.seen.borrow().view.as_ref().and_then(|view| view.audits.get(&me).cloned());
-        jobs::tell_store(&me, &paths, &self.dcs, known.as_deref()).await;
+        jobs::record_in_store(&me, &paths, &self.dcs, known.as_deref()).await;
     }
 }
 
-fn identity(caller: Caller) -> Identity {
-    Identity { name: caller.name, automation: caller.automation, owner: caller.owner, role: caller.right }
+fn identity(caller: CallerIdentity) -> VerifiedUser {
+    VerifiedUser { name: caller.name, automation: caller.automation, owner: caller.owner, role: caller.right }
 }
 
-fn name(of: &Identity) -> String {
+fn name(of: &VerifiedUser) -> String {
     of.name.clone().unwrap_or_else(|| "a user of the shared login".to_owned())
 }
 
-fn fresh(request: Request) -> Kept {
-    Kept { request, agreed: None }
+fn fresh(request: ApprovalRequest) -> StoredApproval {
+    StoredApproval { request, agreed: None }
 }
 
 fn time(wall: i64) -> String {
@@ -286,13 +317,13 @@ fn time(wall: i64) -> String {
 }
 
 /// The public fields of a request. Its confirmation words appear only in the node's log.
-fn row(kept: &Kept) -> Value {
+fn row(kept: &StoredApproval) -> Value {
     let request = &kept.request;
     let until = request.asked.wall.saturating_add(request.lasts.as_secs().cast_signed());
     let waits = book::clocks().map(|now| approval::judge(request, None, &now));
     let state = match (&kept.agreed, waits) {
         (Some((by, at)), _) => format!("{} agreed at {}", name(by), time(at.wall)),
-        (None, Some(Err(Denial::Missing) | Ok(()))) => "waits".to_owned(),
+        (None, Some(Err(ApprovalDenial::Missing) | Ok(()))) => "waits".to_owned(),
         (None, Some(Err(denial))) => denial.to_string(),
         (None, None) => "unknown".to_owned(),
     };
@@ -311,56 +342,57 @@ fn row(kept: &Kept) -> Value {
     })
 }
 
-fn denied(error: &NotAgreed) -> Reply {
+fn denied(error: &ApprovalError) -> CommandReply {
     let code = match error {
-        NotAgreed::Denied(Denial::Forged) => 404,
-        NotAgreed::Denied(Denial::NoReason) => 400,
-        NotAgreed::Denied(
-            Denial::MayNotAsk
-            | Denial::NobodyAsks
-            | Denial::Nameless
-            | Denial::Automation
-            | Denial::MayNotApprove
-            | Denial::Own,
+        ApprovalError::Denied(ApprovalDenial::Forged) => 404,
+        ApprovalError::Denied(ApprovalDenial::NoReason) => 400,
+        ApprovalError::Denied(
+            ApprovalDenial::MayNotAsk
+            | ApprovalDenial::NobodyAsks
+            | ApprovalDenial::Nameless
+            | ApprovalDenial::Automation
+            | ApprovalDenial::MayNotApprove
+            | ApprovalDenial::Own,
         ) => 403,
-        NotAgreed::Denied(_) => 409,
-        NotAgreed::Files(_) | NotAgreed::NoClock => 500,
+        ApprovalError::Denied(_) => 409,
+        ApprovalError::Files(_) | ApprovalError::NoClock => 500,
     };
-    Reply::text(code, error.to_string())
+    CommandReply::text(code, error.to_string())
 }
 
 async fn told<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, CustodyError> + Send + 'static,
-) -> Result<T, Reply> {
+    work: impl FnOnce() -> Result<T, DataDirError> + Send + 'static,
+) -> Result<T, CommandReply> {
     off_loop(move || work().map_err(std::io::Error::other))
         .await
-        .map_err(|error| Reply::text(500, error.to_string()))
+        .map_err(|error| CommandReply::text(500, error.to_string()))
 }
 
 /// Where the records are.
 #[derive(Debug, Clone)]
-pub struct Records {
+pub struct RecordLocations {
     /// Paths of the instance.
     pub paths: Paths,
     /// Directory of the quarantine.
     pub quarantine: PathBuf,
 }
 
-impl Records {
+impl RecordLocations {
     /// `GET /quarantine` and `GET /quarantine/ENTRY`.
-    pub async fn quarantine(&self, entry: Option<String>) -> Reply {
+    pub async fn quarantine(&self, entry: Option<String>) -> CommandReply {
         let quarantine = self.quarantine.clone();
         read_records(move || {
             let found = list::list(&quarantine)?;
             let Some(entry) = entry else {
-                let rows: Vec<Value> = found.iter().map(list::Found::row).collect();
-                return Ok(Reply::json(200, json!({"quarantine": quarantine, "entries": rows})));
+                let rows: Vec<Value> = found.iter().map(list::QuarantineEntry::row).collect();
+                return Ok(CommandReply::json(200, json!({"quarantine": quarantine, "entries": rows})));
             };
             match found.iter().find(|found| found.name == entry) {
-                Some(found) => Ok(Reply::json(200, found.details(&quarantine)?)),
-                None => {
-                    Ok(Reply::text(404, "the quarantine has no such entry: see matriarchctl quarantine list"))
-                }
+                Some(found) => Ok(CommandReply::json(200, found.details(&quarantine)?)),
+                None => Ok(CommandReply::text(
+                    404,
+                    "the quarantine has no such entry: see matriarchctl quarantine list",
+                )),
             }
         })
         .await
@@ -382,22 +414,24 @@ impl Records {
     }
 
     /// `GET /audit`.
-    pub async fn audit(&self) -> Reply {
+    pub async fn audit(&self) -> CommandReply {
         let paths = self.paths.clone();
         read_records(move || {
             let text = journal::read(&paths)?;
             let breaks = audit::verify(&text, None).breaks;
             let breaks: Vec<String> = breaks.iter().map(ToString::to_string).collect();
             let file = journal::path(&paths);
-            Ok(Reply::json(200, json!({"file": file, "journal": text, "breaks": breaks})))
+            Ok(CommandReply::json(200, json!({"file": file, "journal": text, "breaks": breaks})))
         })
         .await
     }
 }
 
-async fn read_records(work: impl FnOnce() -> Result<Reply, CustodyError> + Send + 'static) -> Reply {
+async fn read_records(
+    work: impl FnOnce() -> Result<CommandReply, DataDirError> + Send + 'static,
+) -> CommandReply {
     match off_loop(move || work().map_err(std::io::Error::other)).await {
         Ok(reply) => reply,
-        Err(error) => Reply::text(500, error.to_string()),
+        Err(error) => CommandReply::text(500, error.to_string()),
     }
 }

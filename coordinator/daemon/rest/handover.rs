@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api::command::{HandoverRequest, Reply};
+use api::command::{CommandReply, HandoverRequest};
 use api::peer::PeerAnswer;
 use config::{ClusterConfig, NodeName, SynchronousMode};
 use coordinator::slots::{lacked_by, left_behind_text};
@@ -32,39 +32,40 @@ const NEVER: Revision = Revision(i64::MAX);
 
 /// Words for the answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Action {
+struct HandoverWords {
     noun: &'static str,
     title: &'static str,
     past: &'static str,
     past_title: &'static str,
 }
 
-const SWITCHOVER: Action =
-    Action { noun: "switchover", title: "Switchover", past: "switched", past_title: "Switched" };
-const FAILOVER: Action = Action { noun: "failover", title: "Failover", past: "failed", past_title: "Failed" };
+const SWITCHOVER: HandoverWords =
+    HandoverWords { noun: "switchover", title: "Switchover", past: "switched", past_title: "Switched" };
+const FAILOVER: HandoverWords =
+    HandoverWords { noun: "failover", title: "Failover", past: "failed", past_title: "Failed" };
 
 /// Such a member would stop at its promotion.
 const LOW_SETTINGS: &str = ": its settings, such as max_connections, are lower than the primary's, so restart it first (matriarchctl restart)";
 
 impl CommandRunner {
     /// Checks the request, writes it, and waits for the result.
-    pub(super) async fn hand_over(&self, view: ClusterView, request: HandoverRequest) -> Reply {
+    pub(super) async fn hand_over(&self, view: ClusterView, request: HandoverRequest) -> CommandReply {
         // A failover request that names the leader is a switchover, as in Patroni.
         let action = if request.leader.is_some() { SWITCHOVER } else { FAILOVER };
         if request.scheduled_at.is_none() {
             let possible = match candidates(&view, &request, action) {
-                Ok(members) => self.somebody_can(members, action).await.map_err(|why| {
+                Ok(members) => self.check_candidates(members, action).await.map_err(|why| {
                     format!("{} is not possible: no good candidates have been found{why}", action.noun)
                 }),
                 Err(refusal) => Err(refusal),
             };
             if let Err(refusal) = possible {
-                return Reply::text(412, refusal);
+                return CommandReply::text(412, refusal);
             }
             if action == SWITCHOVER
                 && let Some(lacking) = self.slots_left_behind(&view, &request).await
             {
-                return Reply::text(412, format!("switchover is not possible: {lacking}"));
+                return CommandReply::text(412, format!("switchover is not possible: {lacking}"));
             }
         }
         let asked = Failover {
@@ -74,10 +75,10 @@ impl CommandRunner {
             reason: None,
         };
         if !self.write(&asked, &view).await {
-            return Reply::text(503, "failed to write failover key into DCS");
+            return CommandReply::text(503, "failed to write failover key into DCS");
         }
         if asked.scheduled_at.is_some() {
-            return Reply::text(202, format!("{} scheduled", action.title));
+            return CommandReply::text(202, format!("{} scheduled", action.title));
         }
         let end = tokio::time::Instant::now() + patience(&view) + SMOKE_TEST;
         let reply = self.outcome(&view, &asked, action).await;
@@ -92,7 +93,7 @@ impl CommandRunner {
     }
 
     /// Waits until the new leader has passed or failed its smoke test.
-    async fn smoke_test(&self) -> Reply {
+    async fn smoke_test(&self) -> CommandReply {
         loop {
             let view = self.seen.borrow().view.clone().unwrap_or_default();
             let url = view.leader_member().and_then(|member| member.api_url.as_deref());
@@ -105,10 +106,10 @@ impl CommandRunner {
                 let untested = said.pointer("/patroni/untested").and_then(serde_json::Value::as_str);
                 match untested {
                     Some(why) if why.contains("failed") => {
-                        return Reply::text(503, format!("Switchover failed: on {name} {why}"));
+                        return CommandReply::text(503, format!("Switchover failed: on {name} {why}"));
                     }
                     None if said.get("role").and_then(serde_json::Value::as_str) == Some("primary") => {
-                        return Reply::text(200, format!("Successfully switched over to \"{name}\""));
+                        return CommandReply::text(200, format!("Successfully switched over to \"{name}\""));
                     }
                     _ => {}
                 }
@@ -135,7 +136,11 @@ impl CommandRunner {
 
     /// Succeeds if at least one of these members answers and may become leader. Otherwise returns a
     /// reason, if one is known.
-    async fn somebody_can(&self, members: Vec<Member>, action: Action) -> Result<(), &'static str> {
+    async fn check_candidates(
+        &self,
+        members: Vec<Member>,
+        action: HandoverWords,
+    ) -> Result<(), &'static str> {
         let mut why = "";
         let mut asked = JoinSet::new();
         for url in members.into_iter().filter_map(|member| member.api_url) {
@@ -202,7 +207,7 @@ impl CommandRunner {
         PeerAnswer::read(&answer.json()?)
     }
 
-    async fn outcome(&self, before: &ClusterView, asked: &Failover, action: Action) -> Reply {
+    async fn outcome(&self, before: &ClusterView, asked: &Failover, action: HandoverWords) -> CommandReply {
         let patience = patience(before);
         let unknown = || {
             let open =
@@ -211,10 +216,10 @@ impl CommandRunner {
                 });
             let stands =
                 if open { ": the request stands, and is carried out when the leader is ready" } else { "" };
-            Reply::text(503, format!("{} status unknown{stands}", action.title))
+            CommandReply::text(503, format!("{} status unknown{stands}", action.title))
         };
         let outcome = tokio::time::timeout(patience, async {
-            let mut watch = Watch::new(before, asked.candidate.as_deref(), action);
+            let mut watch = HandoverWatch::new(before, asked.candidate.as_deref(), action);
             // The watched view may not show our write yet, so read the store.
             if let Ok(view) = self.dcs.load().await {
                 watch.written = view.revision;
@@ -224,7 +229,7 @@ impl CommandRunner {
                 watch.written = view.failover.map_or(NEVER, |failover| failover.revision);
             }
             let mut seen = self.seen.clone();
-            let decided = |seen: &dcs::Seen| seen.view.as_ref().and_then(|view| watch.verdict(view));
+            let decided = |seen: &dcs::WatchedView| seen.view.as_ref().and_then(|view| watch.verdict(view));
             let last = seen.wait_for(|seen| decided(seen).is_some()).await.ok()?;
             decided(&last)
         });
@@ -240,7 +245,11 @@ fn patience(view: &ClusterView) -> Duration {
 }
 
 /// Returns the members to ask, or why there are none.
-fn candidates(view: &ClusterView, request: &HandoverRequest, action: Action) -> Result<Vec<Member>, String> {
+fn candidates(
+    view: &ClusterView,
+    request: &HandoverRequest,
+    action: HandoverWords,
+) -> Result<Vec<Member>, String> {
     let leader = view.leader.as_ref().map(|leader| &leader.name);
     if let Some(named) = &request.leader
         && leader.is_none_or(|leader| leader.as_str() != named)
@@ -287,19 +296,19 @@ fn may_lead(peer: &PeerAnswer) -> bool {
 }
 
 /// Finds the result of a request in a view.
-struct Watch<'a> {
+struct HandoverWatch<'a> {
     /// The leader at the time of the request.
     before: Option<&'a NodeName>,
     /// An epoch that started after this revision is new.
     since: i64,
     candidate: Option<&'a str>,
-    action: Action,
+    action: HandoverWords,
     /// Revision of the request. Older views do not contain it.
     written: Revision,
 }
 
-impl<'a> Watch<'a> {
-    fn new(before: &'a ClusterView, candidate: Option<&'a str>, action: Action) -> Self {
+impl<'a> HandoverWatch<'a> {
+    fn new(before: &'a ClusterView, candidate: Option<&'a str>, action: HandoverWords) -> Self {
         let since = before.leader.as_ref().map_or(before.revision.0, |leader| leader.epoch.0);
         let leader = before.leader.as_ref().map(|leader| &leader.name);
         Self { before: leader, since, candidate, action, written: NEVER }
@@ -307,7 +316,7 @@ impl<'a> Watch<'a> {
 
     /// Returns the result if another leader has a new epoch, or if the request was removed while
     /// the old leader continues. Without a leader, the result is open.
-    fn verdict(&self, view: &ClusterView) -> Option<Reply> {
+    fn verdict(&self, view: &ClusterView) -> Option<CommandReply> {
         let leader = view.leader.as_ref()?;
         let is_new = leader.epoch.0 > self.since;
         let name = &leader.name;
@@ -315,13 +324,13 @@ impl<'a> Watch<'a> {
             let (past, title) = (self.action.past, self.action.past_title);
             return Some(match self.candidate {
                 Some(candidate) if candidate != name.as_str() => {
-                    Reply::text(200, format!("{title} over to \"{name}\" instead of \"{candidate}\""))
+                    CommandReply::text(200, format!("{title} over to \"{name}\" instead of \"{candidate}\""))
                 }
-                _ => Reply::text(200, format!("Successfully {past} over to \"{name}\"")),
+                _ => CommandReply::text(200, format!("Successfully {past} over to \"{name}\"")),
             });
         }
         let ended = view.failover.is_none() && (is_new || view.revision >= self.written);
-        ended.then(|| Reply::text(503, format!("{} failed", self.action.title)))
+        ended.then(|| CommandReply::text(503, format!("{} failed", self.action.title)))
     }
 }
 
@@ -411,11 +420,11 @@ mod tests {
     }
 
     fn verdict(before: &ClusterView, after: &ClusterView, candidate: Option<&str>) -> Option<String> {
-        let mut watch = Watch::new(before, candidate, SWITCHOVER);
+        let mut watch = HandoverWatch::new(before, candidate, SWITCHOVER);
         watch.written = Revision(60);
         watch.verdict(after).map(|reply| match reply.body {
-            api::command::Body::Text(text) => format!("{} {text}", reply.code),
-            api::command::Body::Json(_) => unreachable!("outcomes are text"),
+            api::command::ReplyBody::Text(text) => format!("{} {text}", reply.code),
+            api::command::ReplyBody::Json(_) => unreachable!("outcomes are text"),
         })
     }
 

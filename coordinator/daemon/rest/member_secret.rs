@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api::client::Client;
+use api::client::RestClient;
 use config::Secret;
-use dcs::{Dcs, Seen, StoreError};
+use dcs::{Dcs, StoreError, WatchedView};
 use tokio::sync::watch;
 
 use crate::log::retries::Retries;
@@ -24,9 +24,9 @@ pub struct SecretTask {
     /// The store.
     pub dcs: Dcs,
     /// The watched view of the store.
-    pub seen: watch::Receiver<Seen>,
+    pub seen: watch::Receiver<WatchedView>,
     /// HTTP client for the other members.
-    pub client: Client,
+    pub client: RestClient,
     /// The file next to the data directory.
     pub file: PathBuf,
     /// Work that fails repeatedly.

@@ -12,51 +12,51 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::client::Client;
-use api::command::{Asked, Command, Reply};
-use api::status::{NodeStatus, Position, PostgresState, Role};
-use dcs::{ClusterView, Dcs, Lsn, Moment, Seen, StoreError};
+use api::client::RestClient;
+use api::command::{CommandReply, PendingCommand, RestCommand};
+use api::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
+use dcs::{ClusterView, Dcs, Lsn, Moment, StoreError, WatchedView};
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::jobs::quarantine_worker::Errand;
+use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::lease::LeaseState;
-use crate::node::failsafe::{Promises, Refusal, Wish};
+use crate::node::failsafe::{PromiseRefusal, PromiseRequest, Promises};
 
-pub use approvals::Records;
-pub use patch_config::Trial;
+pub use approvals::RecordLocations;
+pub use patch_config::ConfigTrial;
 
 /// The parts that REST commands need.
 pub struct CommandQueue {
     /// The store.
     pub dcs: Dcs,
     /// The watched view of the store.
-    pub seen: watch::Receiver<Seen>,
+    pub seen: watch::Receiver<WatchedView>,
     /// The status of this node.
     pub status: watch::Receiver<Arc<NodeStatus>>,
     /// HTTP client for the other members.
-    pub client: Client,
+    pub client: RestClient,
     /// Commands from the REST server.
-    pub inbox: mpsc::Receiver<Asked>,
+    pub inbox: mpsc::Receiver<PendingCommand>,
     /// Sends commands to the node's loop.
-    pub to_node: mpsc::Sender<Asked>,
+    pub to_node: mpsc::Sender<PendingCommand>,
     /// Sends work to the quarantine worker.
-    pub errands: mpsc::Sender<Errand>,
+    pub quarantine_tasks: mpsc::Sender<QuarantineTask>,
     /// Promises of this node in failsafe mode.
     pub promises: Arc<Promises>,
     /// State of the leader lease.
     pub lease: watch::Receiver<LeaseState>,
     /// The quarantine and the audit log.
-    pub records: Records,
+    pub records: RecordLocations,
     /// Tests new settings before they are written.
-    pub trial: Option<Trial>,
+    pub trial: Option<ConfigTrial>,
 }
 
 impl CommandQueue {
     /// Executes commands until the inbox is closed, then waits for open ones.
     pub async fn run(mut self) {
-        let clerk = CommandRunner {
+        let runner = CommandRunner {
             dcs: self.dcs,
             seen: self.seen,
             status: self.status,
@@ -64,7 +64,7 @@ impl CommandQueue {
             promises: self.promises,
             lease: self.lease,
             records: self.records,
-            errands: self.errands,
+            quarantine_tasks: self.quarantine_tasks,
             trial: self.trial,
         };
         let mut open = JoinSet::new();
@@ -78,9 +78,9 @@ impl CommandQueue {
                         let _ = self.to_node.try_send(asked);
                     }
                     Some(asked) => {
-                        let clerk = clerk.clone();
+                        let runner = runner.clone();
                         open.spawn(async move {
-                            let reply = clerk.perform(asked.command).await;
+                            let reply = runner.perform(asked.command).await;
                             // The client may have closed the connection. The command is still
                             // executed.
                             let _ = asked.answer.send(reply);
@@ -94,23 +94,23 @@ impl CommandQueue {
     }
 }
 
-fn is_for_the_node(command: &Command) -> bool {
+fn is_for_the_node(command: &RestCommand) -> bool {
     match command {
-        Command::Restart(_)
-        | Command::CancelRestart
-        | Command::Reload
-        | Command::Reinitialize { .. }
-        | Command::DetachRequest { .. }
-        | Command::Backup { .. }
-        | Command::LeaveRunning => true,
-        Command::Handover(_)
-        | Command::CancelSwitchover
-        | Command::PatchConfig(_)
-        | Command::PutConfig(_)
-        | Command::Quarantine(_)
-        | Command::Audit
-        | Command::Consult(_)
-        | Command::Failsafe(_) => false,
+        RestCommand::Restart(_)
+        | RestCommand::CancelRestart
+        | RestCommand::Reload
+        | RestCommand::Reinitialize { .. }
+        | RestCommand::DetachRequest { .. }
+        | RestCommand::Backup { .. }
+        | RestCommand::LeaveRunning => true,
+        RestCommand::Handover(_)
+        | RestCommand::CancelSwitchover
+        | RestCommand::PatchConfig(_)
+        | RestCommand::PutConfig(_)
+        | RestCommand::Quarantine(_)
+        | RestCommand::Audit
+        | RestCommand::Consult(_)
+        | RestCommand::Failsafe(_) => false,
     }
 }
 
@@ -118,14 +118,14 @@ fn is_for_the_node(command: &Command) -> bool {
 #[derive(Clone)]
 struct CommandRunner {
     dcs: Dcs,
-    seen: watch::Receiver<Seen>,
+    seen: watch::Receiver<WatchedView>,
     status: watch::Receiver<Arc<NodeStatus>>,
-    client: Client,
+    client: RestClient,
     promises: Arc<Promises>,
     lease: watch::Receiver<LeaseState>,
-    records: Records,
-    errands: mpsc::Sender<Errand>,
-    trial: Option<Trial>,
+    records: RecordLocations,
+    quarantine_tasks: mpsc::Sender<QuarantineTask>,
+    trial: Option<ConfigTrial>,
 }
 
 impl CommandRunner {
@@ -137,16 +137,16 @@ impl CommandRunner {
         self.trial.as_ref()?.refusal(before, after, members < 2).await
     }
 
-    async fn perform(&self, command: Command) -> Reply {
+    async fn perform(&self, command: RestCommand) -> CommandReply {
         // Do not read the store here, because a leader asks this when the store is lost.
-        if let Command::Failsafe(body) = &command {
+        if let RestCommand::Failsafe(body) = &command {
             return self.failsafe(body).await;
         }
         // These commands need only the local disk.
         match command {
-            Command::Quarantine(entry) => return self.records.quarantine(entry).await,
-            Command::Audit => return self.records.audit().await,
-            Command::Consult(consultation) => return self.consult(consultation).await,
+            RestCommand::Quarantine(entry) => return self.records.quarantine(entry).await,
+            RestCommand::Audit => return self.records.audit().await,
+            RestCommand::Consult(consultation) => return self.handle_approvals(consultation).await,
             _ => {}
         }
         // Use the current state of the store, because the watched view may be late.
@@ -155,138 +155,141 @@ impl CommandRunner {
             Err(error) => return unreachable_store(&error),
         };
         match command {
-            Command::Handover(request) => self.hand_over(view, request).await,
-            Command::CancelSwitchover => self.cancel_switchover(view).await,
-            Command::PatchConfig(change) => self.patch_config(view, &change).await,
-            Command::PutConfig(document) => self.put_config(view, document).await,
-            Command::Failsafe(_)
-            | Command::Quarantine(_)
-            | Command::Audit
-            | Command::Consult(_)
-            | Command::Restart(_)
-            | Command::CancelRestart
-            | Command::Reload
-            | Command::Reinitialize { .. }
-            | Command::DetachRequest { .. }
-            | Command::Backup { .. }
-            | Command::LeaveRunning => Reply::text(503, "the node is stopping; try again"),
+            RestCommand::Handover(request) => self.hand_over(view, request).await,
+            RestCommand::CancelSwitchover => self.cancel_switchover(view).await,
+            RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
+            RestCommand::PutConfig(document) => self.put_config(view, document).await,
+            RestCommand::Failsafe(_)
+            | RestCommand::Quarantine(_)
+            | RestCommand::Audit
+            | RestCommand::Consult(_)
+            | RestCommand::Restart(_)
+            | RestCommand::CancelRestart
+            | RestCommand::Reload
+            | RestCommand::Reinitialize { .. }
+            | RestCommand::DetachRequest { .. }
+            | RestCommand::Backup { .. }
+            | RestCommand::LeaveRunning => CommandReply::text(503, "the node is stopping; try again"),
         }
     }
 
-    async fn cancel_switchover(&self, view: ClusterView) -> Reply {
-        let Some(asked) = view.failover else { return Reply::text(404, "no switchover is scheduled") };
+    async fn cancel_switchover(&self, view: ClusterView) -> CommandReply {
+        let Some(asked) = view.failover else { return CommandReply::text(404, "no switchover is scheduled") };
         match self.dcs.clear_failover(Some(asked.revision)).await {
             Ok(true) if asked.value.scheduled_at.is_some() => {
-                Reply::text(200, "scheduled switchover deleted")
+                CommandReply::text(200, "scheduled switchover deleted")
             }
-            Ok(true) => {
-                Reply::text(200, "the request for a switchover was deleted; one that has begun goes on")
-            }
-            Ok(false) => Reply::text(409, ""),
+            Ok(true) => CommandReply::text(
+                200,
+                "the request for a switchover was deleted; one that has begun goes on",
+            ),
+            Ok(false) => CommandReply::text(409, ""),
             Err(error) => unreachable_store(&error),
         }
     }
 
     /// `PATCH /config`: merges the change. Writes only if something changed and the document is
     /// still the same.
-    async fn patch_config(&self, view: ClusterView, change: &Value) -> Reply {
+    async fn patch_config(&self, view: ClusterView, change: &Value) -> CommandReply {
         let Some(config) = view.config.clone().filter(|config| config.value.is_object()) else {
-            return Reply::text(503, "");
+            return CommandReply::text(503, "");
         };
         let mut document = config.value.clone();
         if !patch_config::patch(&mut document, change) {
-            return Reply::json(200, document);
+            return CommandReply::json(200, document);
         }
         if let Some(refusal) = api::keeps_protection(&view, &document) {
-            return Reply::text(403, refusal);
+            return CommandReply::text(403, refusal);
         }
         if let Some(problem) = self.refusal(view.members.len(), &config.value, &document).await {
-            return Reply::text(400, problem);
+            return CommandReply::text(400, problem);
         }
         match self.dcs.write_config(&document, Some(config.revision)).await {
             Ok(true) => self.written(document).await,
-            Ok(false) => Reply::text(409, ""),
+            Ok(false) => CommandReply::text(409, ""),
             Err(error) => unreachable_store(&error),
         }
     }
 
     /// `PUT /config`: replaces the document without a revision check, as Patroni does.
-    async fn put_config(&self, view: ClusterView, document: Value) -> Reply {
+    async fn put_config(&self, view: ClusterView, document: Value) -> CommandReply {
         let (refusal, members) = (api::keeps_protection(&view, &document), view.members.len());
         let current = view.config.map(|config| config.value).unwrap_or_default();
         if patch_config::same(&current, &document) {
-            return Reply::json(200, document);
+            return CommandReply::json(200, document);
         }
         if let Some(refusal) = refusal {
-            return Reply::text(403, refusal);
+            return CommandReply::text(403, refusal);
         }
         if let Some(problem) = self.refusal(members, &current, &document).await {
-            return Reply::text(400, problem);
+            return CommandReply::text(400, problem);
         }
         match self.dcs.put_config(&document).await {
             Ok(()) => self.written(document).await,
-            Err(error) => Reply::text(502, format!("the configuration was not written: {error}")),
+            Err(error) => CommandReply::text(502, format!("the configuration was not written: {error}")),
         }
     }
 
     /// Answers when this node sees the new document, so that the next `GET` returns it.
-    async fn written(&self, document: Value) -> Reply {
+    async fn written(&self, document: Value) -> CommandReply {
         let mut seen = self.seen.clone();
-        let shows = |seen: &Seen| {
+        let shows = |seen: &WatchedView| {
             let config = seen.view.as_ref().and_then(|view| view.config.as_ref());
             config.is_some_and(|config| patch_config::same(&config.value, &document))
         };
         // Another client may have changed it again.
         let _ = tokio::time::timeout(Duration::from_secs(1), seen.wait_for(shows)).await;
-        Reply::json(200, document)
+        CommandReply::json(200, document)
     }
 
     /// Handles the request of a leader that has lost the store, or of a candidate for a vote. A node
     /// that is leader, or may be, refuses it.
-    async fn failsafe(&self, body: &Value) -> Reply {
+    async fn failsafe(&self, body: &Value) -> CommandReply {
         let view = self.seen.borrow().view.clone().unwrap_or_default();
         let document = view.config.as_ref().map(|config| &config.value);
         let setting = |name: &str| document.and_then(|document| document.get(name));
         let is_on = setting("failsafe_mode").is_some_and(patch_config::is_on);
-        let wish = match Wish::read(body) {
+        let wish = match PromiseRequest::read(body) {
             // The last leader may not know yet that the mode was turned off.
             Ok(wish) if is_on || wish.is_for_vote() => wish,
-            Err(why) if is_on => return Reply::text(400, why),
-            _ => return Reply::text(502, ""),
+            Err(why) if is_on => return CommandReply::text(400, why),
+            _ => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
         if wish.is_older_than(status.server.as_ref().and_then(|server| server.timeline)) {
-            return Reply::text(409, Refusal::Old.to_string());
+            return CommandReply::text(409, PromiseRefusal::Old.to_string());
         }
         let leads = || {
             // At the hard deadline its processes are killed.
             self.lease.borrow().held.is_some_and(|held| Moment::now() < held.hard)
-                || (status.state == PostgresState::Running && status.role == Role::Primary)
+                || (status.state == PostgresState::Running && status.role == PostgresRole::Primary)
         };
         match self.promises.give(&wish, &view, status.ttl, leads).await {
             Ok(promise) => {
                 if !wish.is_for_vote() {
                     self.promises.told(body);
                 }
-                Reply { lsn: position(&status), promise, ..Reply::text(200, "Accepted") }
+                CommandReply { lsn: position(&status), promise, ..CommandReply::text(200, "Accepted") }
             }
-            Err(refusal @ (Refusal::Leads | Refusal::Disk)) => Reply::text(500, refusal.to_string()),
-            Err(refusal) => Reply::text(409, refusal.to_string()),
+            Err(refusal @ (PromiseRefusal::Leads | PromiseRefusal::Disk)) => {
+                CommandReply::text(500, refusal.to_string())
+            }
+            Err(refusal) => CommandReply::text(409, refusal.to_string()),
         }
     }
 }
 
 fn position(status: &NodeStatus) -> Option<Lsn> {
     match &status.server.as_ref()?.position {
-        Position::Primary(lsn) => Some(*lsn),
-        Position::Standby { received, replayed, .. } => (*received).max(*replayed),
+        WalPosition::Primary(lsn) => Some(*lsn),
+        WalPosition::Standby { received, replayed, .. } => (*received).max(*replayed),
     }
 }
 
-fn unreachable_store(error: &StoreError) -> Reply {
+fn unreachable_store(error: &StoreError) -> CommandReply {
     let done = match error {
         StoreError::Unknown(_) => "look at the cluster before asking again",
         _ => "nothing was changed; ask again when the store answers",
     };
-    Reply::text(503, format!("{error}; {done}"))
+    CommandReply::text(503, format!("{error}; {done}"))
 }

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
 use std::sync::Arc;
 
-use config::hba::{Entrant, keeps_out};
+use config::hba::{RequiredLogin, keeps_out};
 use config::{ClusterConfig, NodeConfig};
 use serde_json::Value;
 
 use crate::postgres::conf::Conf;
-use crate::postgres::parameters::Catalog;
-use crate::postgres::query::{Session, Terms};
+use crate::postgres::parameters::ParameterCatalog;
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{parameters, start_check};
 use crate::settings::Settings;
-use crate::settings::source::Source;
+use crate::settings::source::ConfigSource;
 
 /// Merges `change` into `document`: null deletes, objects are merged, other values replace. Returns
 /// true if something changed. Values with the same text are equal.
@@ -65,12 +65,12 @@ fn text(value: &Value) -> Cow<'_, str> {
 
 /// The parts for a test.
 #[derive(Clone)]
-pub struct Trial {
+pub struct ConfigTrial {
     /// Source of this node's own settings.
-    pub source: Arc<Source>,
+    pub source: Arc<ConfigSource>,
 }
 
-impl Trial {
+impl ConfigTrial {
     /// Returns why a server could not start with the settings of `after`, or why the daemon could
     /// not log in, if `before` works. With `alone`, the cluster has one member and needs no access
     /// for standbys. Without a data directory, nothing is tested.
@@ -83,7 +83,7 @@ impl Trial {
             Settings::new(Arc::clone(&node), cluster, installed)
         };
         let (before, after) = (settings(before), settings(after));
-        let catalog = Catalog::read(&paths).await.ok()?;
+        let catalog = ParameterCatalog::read(&paths).await.ok()?;
         let primary = [&before, &after].map(Settings::primary_conf);
         let standby = [&before, &after].map(|settings| settings.standby_conf(None, &BTreeMap::new()).0);
         let same = |one: &Conf, other: &Conf| {
@@ -121,7 +121,7 @@ impl Trial {
 
 /// Returns a parameter that is enough for the data of the local server in `old`, and too low in `new`.
 async fn too_low_for_the_data(settings: &Settings, old: &Conf, new: &Conf) -> Option<String> {
-    let session = Session::open(&settings.local(), Terms::default()).await.ok()?;
+    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await.ok()?;
     let why = start_check::too_low_for_the_data(&session, &new.parameters).await?;
     start_check::too_low_for_the_data(&session, &old.parameters).await.is_none().then_some(why)
 }
@@ -141,7 +141,7 @@ fn own_login(node: &NodeConfig, settings: &Settings, conf: &Conf, alone: bool) -
         false => sources(&target.host, target.port).into_iter().map(Some).collect(),
     };
     let out = |address: Option<IpAddr>| {
-        keeps_out(&conf.hba, &Entrant { address, database: Some(&target.database), role })
+        keeps_out(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
     };
     if !addresses.is_empty() && addresses.iter().all(|address| out(*address)) {
         let line = match addresses.first().copied().flatten() {

@@ -9,15 +9,18 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 
-use config::{Address, ClusterConfig, Credentials, Effective, Listen, NodeConfig, NodeName, RestApi, Role};
+use config::{
+    Address, ClusterConfig, Credentials, Listen, MergedSettings, NodeConfig, NodeName, RestApiConfig,
+    SettingsRole,
+};
 use coordinator::slots::STANDBY_SLOTS;
-use coordinator::{Bootstrap, Myself, Repair, Upstream};
+use coordinator::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
 use dcs::ClusterView;
 
 use crate::postgres::conf::{Conf, STANDBY_NAMES};
-use crate::postgres::hba_lockout::Kept;
+use crate::postgres::hba_lockout::AllowedRoles;
 use crate::postgres::process::PidFile;
-use crate::postgres::{Conninfo, Login, Paths, Target, conf};
+use crate::postgres::{ConnectTarget, Conninfo, Paths, PostgresLogin, conf};
 
 /// All settings.
 #[derive(Debug, Clone)]
@@ -27,11 +30,11 @@ pub struct Settings {
     /// The shared settings of the cluster.
     pub cluster: Arc<ClusterConfig>,
     /// The merged settings for the local Postgres.
-    pub postgres: Effective,
+    pub postgres: MergedSettings,
     /// The paths of the instance.
     pub paths: Paths,
     /// How to connect to the server. Changes are applied at its next start.
-    pub server: Place,
+    pub server: LocalConnection,
     /// `server_version_num` of the local programs.
     pub version: u32,
     /// `synchronized_standby_slots` for this member, if the operator has set it.
@@ -40,7 +43,7 @@ pub struct Settings {
 
 /// How to connect to the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct LocalConnection {
     /// Address or socket directory for local connections.
     pub host: String,
     /// Port for local connections.
@@ -51,10 +54,10 @@ pub struct Place {
     listen: Listen,
 }
 
-impl Place {
+impl LocalConnection {
     /// Reads the address from the configuration. The values of a running server (`postmaster.pid`)
     /// take precedence.
-    fn of(node: &NodeConfig, postgres: &Effective, paths: &Paths) -> Self {
+    fn of(node: &NodeConfig, postgres: &MergedSettings, paths: &Paths) -> Self {
         let (postgresql, running) = (&node.postgresql, PidFile::read(&paths.pid_file()));
         let listen = &postgresql.listen;
         let port = running.as_ref().and_then(|file| file.port).unwrap_or(listen.port);
@@ -71,7 +74,7 @@ impl Place {
     }
 }
 
-impl Place {
+impl LocalConnection {
     /// The listen addresses and the port of the server.
     pub fn listens(&self) -> (&[String], u16) {
         (&self.listen.addresses, self.port)
@@ -80,7 +83,7 @@ impl Place {
 
 /// The first absolute path in `unix_socket_directories` (P137). Without this parameter, the default
 /// of Debian or Postgres.
-fn socket_directory(postgres: &Effective) -> Option<String> {
+fn socket_directory(postgres: &MergedSettings) -> Option<String> {
     match postgres.parameters.get("unix_socket_directories") {
         Some(_) => postgres.socket_dir().map(|dir| dir.display().to_string()),
         None => {
@@ -93,9 +96,9 @@ fn socket_directory(postgres: &Effective) -> Option<String> {
 impl Settings {
     /// Merges the cluster settings with the node's file.
     pub fn new(node: Arc<NodeConfig>, cluster: Arc<ClusterConfig>, version: u32) -> Self {
-        let postgres = Effective::of(&node, &cluster, version / 10_000);
+        let postgres = MergedSettings::of(&node, &cluster, version / 10_000);
         let paths = paths(&node);
-        let server = Place::of(&node, &postgres, &paths);
+        let server = LocalConnection::of(&node, &postgres, &paths);
         Self { node, cluster, postgres, paths, server, version, standby_slots: None }
     }
 
@@ -113,21 +116,21 @@ impl Settings {
 
     /// Reads the address of a new server.
     pub fn locate(&mut self) {
-        self.server = Place::of(&self.node, &self.postgres, &self.paths);
+        self.server = LocalConnection::of(&self.node, &self.postgres, &self.paths);
     }
 
     /// The properties of this node for decisions.
-    pub fn myself(&self) -> Myself {
+    pub fn myself(&self) -> ThisNode {
         let may_bootstrap = self.node.bootstrap.dcs.is_some();
-        Myself {
+        ThisNode {
             name: self.node.name.clone(),
             tags: self.node.tags.clone(),
             withheld: config::withheld(&self.cluster),
-            bootstrap: if may_bootstrap { Bootstrap::Initdb } else { Bootstrap::Never },
+            bootstrap: if may_bootstrap { BootstrapPermission::Initdb } else { BootstrapPermission::Never },
             restores: self.postgres.create_replica_methods.iter().any(config::ReplicaMethod::needs_no_leader),
-            repair: Repair {
+            repair: AllowedRepairs {
                 rewind: self.postgres.use_pg_rewind
-                    && self.postgres.matriarch.rewind != config::Rewind::Never,
+                    && self.postgres.matriarch.rewind != config::RewindPolicy::Never,
                 after_failed_rewind: self.postgres.remove_data_directory_on_rewind_failure,
                 when_diverged: self.postgres.remove_data_directory_on_diverged_timelines,
             },
@@ -135,9 +138,9 @@ impl Settings {
     }
 
     /// The local server, with the superuser.
-    pub fn local(&self) -> Target {
+    pub fn local(&self) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        Target {
+        ConnectTarget {
             host: self.server.host.clone(),
             port: self.server.port,
             database: postgresql.database.clone(),
@@ -146,19 +149,19 @@ impl Settings {
     }
 
     /// Roles that may still log in while clients may not.
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> AllowedRoles {
         let postgresql = &self.node.postgresql;
-        Kept {
+        AllowedRoles {
             superuser: postgresql.superuser.username.clone(),
             rewind: postgresql.rewind.as_ref().map(|rewind| rewind.username.clone()),
         }
     }
 
     /// Another member's server, with the rewind role or the superuser.
-    pub fn remote(&self, host: &str, port: u16) -> Target {
+    pub fn remote(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
         let credentials = postgresql.rewind.as_ref().unwrap_or(&postgresql.superuser);
-        Target {
+        ConnectTarget {
             host: host.to_owned(),
             port,
             database: postgresql.database.clone(),
@@ -167,14 +170,14 @@ impl Settings {
     }
 
     /// Another member's server, with the replication role.
-    pub fn source(&self, host: &str, port: u16) -> Target {
+    pub fn source(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
         let login = login(&postgresql.replication);
-        Target { host: host.to_owned(), port, database: postgresql.database.clone(), login }
+        ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
     }
 
     /// All servers of an upstream, each with both roles, for the password file.
-    pub fn logins(&self, upstream: &Upstream) -> Vec<Target> {
+    pub fn logins(&self, upstream: &Upstream) -> Vec<ConnectTarget> {
         let hosts = upstream.host.split(',').filter(|host| !host.is_empty());
         hosts.flat_map(|host| [self.source(host, upstream.port), self.remote(host, upstream.port)]).collect()
     }
@@ -186,7 +189,7 @@ impl Settings {
     }
 
     /// The parameters of a server in this role.
-    pub fn parameters(&self, role: Role) -> BTreeMap<String, String> {
+    pub fn parameters(&self, role: SettingsRole) -> BTreeMap<String, String> {
         let mut parameters = self.postgres.parameters.clone();
         parameters.extend(self.postgres.overlays.of(role).parameters.clone());
         if let (Some(listed), Some(names)) = (parameters.get_mut(STANDBY_SLOTS), &self.standby_slots) {
@@ -197,11 +200,11 @@ impl Settings {
 
     /// The configuration files of a primary.
     pub fn primary_conf(&self) -> Conf {
-        self.conf(Role::Primary)
+        self.conf(SettingsRole::Primary)
     }
 
     /// The configuration files for this role, without recovery settings.
-    fn conf(&self, role: Role) -> Conf {
+    fn conf(&self, role: SettingsRole) -> Conf {
         let overlay = self.postgres.overlays.of(role);
         // If the operator names a file, do not write it.
         let lines = |own: &Option<Vec<String>>, all: &Option<Vec<String>>, file: &str| {
@@ -264,10 +267,10 @@ impl Settings {
 }
 
 /// A server that follows another cluster is the leader of a standby cluster.
-pub fn role_of_standby(upstream: Option<&Upstream>) -> Role {
+pub fn role_of_standby(upstream: Option<&Upstream>) -> SettingsRole {
     match upstream {
-        Some(Upstream { member: None, .. }) => Role::StandbyLeader,
-        _ => Role::Replica,
+        Some(Upstream { member: None, .. }) => SettingsRole::StandbyLeader,
+        _ => SettingsRole::Replica,
     }
 }
 
@@ -286,12 +289,12 @@ pub fn paths(node: &NodeConfig) -> Paths {
 }
 
 /// A role with its connection options, as libpq keywords.
-pub fn login(credentials: &Credentials) -> Login {
+pub fn login(credentials: &Credentials) -> PostgresLogin {
     let mut options = credentials.options.clone();
     if let Some(password) = &credentials.sslpassword {
         options.insert("sslpassword".into(), password.reveal().to_owned());
     }
-    Login { user: credentials.username.clone(), password: credentials.password.clone(), options }
+    PostgresLogin { user: credentials.username.clone(), password: credentials.password.clone(), options }
 }
 
 /// The keys of ports that are already in use.
@@ -320,7 +323,7 @@ pub fn shown(host: &str, port: u16) -> String {
 pub const WAY_OUT: &str = "set restapi.authentication on every member";
 
 /// Why REST accepts changes without a login. `None` if a login is required.
-pub fn open_because(rest: &RestApi, view: Option<&ClusterView>) -> Option<String> {
+pub fn open_because(rest: &RestApiConfig, view: Option<&ClusterView>) -> Option<String> {
     if rest.has_login() {
         return None;
     }

@@ -5,22 +5,22 @@
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use api::client::{Client, ClientSettings};
-use api::server::{Reload, ServerError};
-use config::{Loaded, Log, NodeConfig, Problems, RaftConfig, StoreConfig};
+use api::client::{ClientSettings, RestClient};
+use api::server::{ServerError, ServerReload};
+use config::{LoadedConfig, LogConfig, NodeConfig, Problems, RaftConfig, StoreConfig};
 use serde_json::Value;
 
 use crate::log;
 use crate::postgres::{Paths, files};
 
 /// The source of the node's configuration.
-pub struct Source {
+pub struct ConfigSource {
     path: Option<PathBuf>,
     environment: Vec<(String, String)>,
-    server: Option<(Reload, Client)>,
+    server: Option<(ServerReload, RestClient)>,
 }
 
-impl Source {
+impl ConfigSource {
     /// Uses this file or directory, and the environment of the process.
     pub fn new(path: Option<&Path>) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl Source {
     ///
     /// # Errors
     /// All problems, if one of them is an error.
-    pub fn load(&self) -> Result<Loaded, Problems> {
+    pub fn load(&self) -> Result<LoadedConfig, Problems> {
         config::load(self.path.as_deref(), self.environment.iter().cloned())
     }
 
@@ -67,7 +67,7 @@ impl Source {
     }
 
     /// Sets the REST server and the HTTP client that must apply reloaded settings.
-    pub fn serve_with(&mut self, server: Reload, client: Client) {
+    pub fn serve_with(&mut self, server: ServerReload, client: RestClient) {
         self.server = Some((server, client));
     }
 
@@ -79,7 +79,7 @@ impl Source {
     pub fn reloaded(&self, node: &NodeConfig) -> Result<Option<OwnedFd>, ServerError> {
         let Some((server, client)) = &self.server else { return Ok(None) };
         client.change(&ClientSettings::for_peers(&node.ctl))?;
-        server.reload(&api::server::Settings::from(&node.restapi))
+        server.reload(&api::server::ServerSettings::from(&node.restapi))
     }
 }
 
@@ -164,7 +164,7 @@ pub fn keep(before: &NodeConfig, node: &mut NodeConfig) -> Vec<String> {
 /// Keeps the log that is open. Only the level and the repeated reasons can change.
 fn keep_log(before: &NodeConfig, node: &mut NodeConfig) -> Option<String> {
     let (level, deduplicate_heartbeats) = (node.log.level, node.log.deduplicate_heartbeats);
-    let kept = Log { level, deduplicate_heartbeats, ..before.log.clone() };
+    let kept = LogConfig { level, deduplicate_heartbeats, ..before.log.clone() };
     let is_refused = std::mem::replace(&mut node.log, kept.clone()) != kept;
     is_refused.then(|| {
         "of the section log only level and deduplicate_heartbeat_logs change while the daemon runs: the rest stays as it \
@@ -282,7 +282,7 @@ mod tests {
         let before = read("/srv/demo/n3", "");
         let mut louder = read("/srv/demo/n3", "log: {level: debug}\n");
         assert_eq!(keep(&before, &mut louder), Vec::<String>::new());
-        assert_eq!(louder.log.level, config::Level::Debug);
+        assert_eq!(louder.log.level, config::LogLevel::Debug);
         let mut json = read("/srv/demo/n3", "log: {type: json}\n");
         assert!(keep(&before, &mut json).concat().contains("restarted"));
         assert_eq!(json.log, before.log);

@@ -6,16 +6,16 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::command::Asked;
-use api::recording::Recollection;
-use api::server::{Inputs, Server, Settings};
-use api::status::{NodeStatus, PostgresState, Role};
+use api::command::PendingCommand;
+use api::recording::RecentDecisions;
+use api::server::{RestServer, ServerInputs, ServerSettings};
+use api::status::{NodeStatus, PostgresRole, PostgresState};
 use api::wall_clock;
 use coordinator::Reason;
-use dcs::{Moment, Seen};
+use dcs::{Moment, WatchedView};
 use tokio::sync::{mpsc, watch};
 
-use super::Found;
+use super::StartupChecks;
 use crate::log::retries::{Retries, STORE};
 use crate::postgres::process;
 use crate::postgres::{Paths, off_loop};
@@ -28,8 +28,8 @@ const PACE: Duration = Duration::from_secs(1);
 /// The server and the status of the waiting node.
 pub struct EarlyRest {
     status: watch::Sender<Arc<NodeStatus>>,
-    settings: Settings,
-    node: mpsc::Sender<Asked>,
+    settings: ServerSettings,
+    node: mpsc::Sender<PendingCommand>,
     paths: Paths,
     retries: Retries,
     /// True if a server runs here that matriarch does not manage yet.
@@ -40,13 +40,13 @@ pub struct EarlyRest {
 
 impl EarlyRest {
     /// Returns the server, and the commands that it will receive.
-    pub fn new(found: &Found, retries: &Retries) -> (Self, mpsc::Receiver<Asked>) {
-        let Found { node, paths, is_new, rest_port, .. } = found;
+    pub fn new(found: &StartupChecks, retries: &Retries) -> (Self, mpsc::Receiver<PendingCommand>) {
+        let StartupChecks { node, paths, is_new, rest_port, .. } = found;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let (to_node, inbox) = mpsc::channel(8);
         let rest = Self {
             status: watch::Sender::new(Arc::new(NodeStatus { waits_for_store: true, ..unknown })),
-            settings: Settings::from(&node.restapi),
+            settings: ServerSettings::from(&node.restapi),
             node: to_node,
             paths: paths.clone(),
             retries: retries.clone(),
@@ -75,16 +75,16 @@ impl EarlyRest {
     /// Serves REST until this future is dropped, which frees the port.
     pub async fn serve(&self) -> Infallible {
         tokio::time::sleep(LATER).await;
-        let inputs = Inputs {
+        let inputs = ServerInputs {
             status: self.status.subscribe(),
-            seen: watch::Sender::new(Seen::default()).subscribe(),
+            seen: watch::Sender::new(WatchedView::default()).subscribe(),
             node: self.node.clone(),
             look: None,
-            recollection: Recollection::default(),
+            recollection: RecentDecisions::default(),
         };
         let opened = match self.port.as_ref().and_then(|port| port.try_clone().ok()) {
-            Some(former) => Server::resume(&self.settings, inputs, former),
-            None => Server::bind(&self.settings, inputs),
+            Some(former) => RestServer::resume(&self.settings, inputs, former),
+            None => RestServer::bind(&self.settings, inputs),
         };
         match opened {
             Ok(server) => {
@@ -101,7 +101,7 @@ impl EarlyRest {
         loop {
             let paths = self.paths.clone();
             let found = off_loop(move || {
-                let runs = matches!(process::find(&paths), Ok(process::Found::Running(_)));
+                let runs = matches!(process::find(&paths), Ok(process::FoundProcesses::Running(_)));
                 Ok((runs, paths.data_dir.join("PG_VERSION").exists()))
             });
             let found = found.await;
@@ -113,7 +113,7 @@ impl EarlyRest {
                 if let Ok((runs, has_data)) = found {
                     // Without a session, the role of a running server is not known.
                     status.state = if runs { PostgresState::Unknown } else { PostgresState::Stopped };
-                    status.role = if has_data { Role::Replica } else { Role::Uninitialized };
+                    status.role = if has_data { PostgresRole::Replica } else { PostgresRole::Uninitialized };
                 }
             });
             tokio::time::sleep(PACE).await;

@@ -12,33 +12,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use api::client::{AskError, Client};
-use api::command::Asked;
-use api::recording::{FORMAT, Header, Recollection};
-use api::server::{Inputs, Server};
+use api::client::{CallError, RestClient};
+use api::command::PendingCommand;
+use api::recording::{FORMAT, RecentDecisions, RecordingHeader};
+use api::server::{RestServer, ServerInputs};
 use api::status::NodeStatus;
-use config::{ClusterConfig, Loaded, NodeConfig};
-use dcs::{ClusterView, Dcs, Keys, Seen, Timeline};
+use config::{ClusterConfig, LoadedConfig, NodeConfig};
+use dcs::{ClusterKeys, ClusterView, Dcs, Timeline, WatchedView};
 use fencing::test_faults;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineWorker;
-use crate::lease::fencer::{Post, firewall, rest_port};
-use crate::lease::{Flags, LeaseHandle, Terms};
+use crate::lease::fencer::{FencerLaunch, firewall, rest_port};
+use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
 use crate::log::retries::Retries;
 use crate::node::configuration::Configuration;
 use crate::node::decisions::{Decisions, SavedMemory};
 use crate::node::failsafe::Promises;
 use crate::node::requests::Requests;
-use crate::node::{Node, Parts, peers};
+use crate::node::{Node, NodeParts, peers};
 use crate::os::systemd::Signal;
 use crate::os::{malloc, systemd};
-use crate::postgres::parameters::Catalog;
+use crate::postgres::parameters::ParameterCatalog;
 use crate::postgres::{Paths, off_loop, parameters};
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
-use crate::settings::source::Source;
+use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 use crate::store::{StoreAccess, StoreConnection};
 use crate::{log, rest, settings, store};
@@ -57,7 +57,7 @@ const FAREWELL: Duration = Duration::from_secs(2);
 /// # Errors
 /// Why the daemon cannot start, in one sentence with advice.
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
-    let source = Source::new(path);
+    let source = ConfigSource::new(path);
     let mut loaded = source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?;
     loaded.warnings.extend(config::open_files(path));
     let elsewhere = loaded.node.log.dir.is_some();
@@ -71,7 +71,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     ended
 }
 
-async fn live(loaded: Loaded, source: Source) -> anyhow::Result<i32> {
+async fn live(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning:#}");
     }
@@ -82,12 +82,12 @@ async fn live(loaded: Loaded, source: Source) -> anyhow::Result<i32> {
     tracing::info!("matriarch {} for {} of cluster {}", api::MATRIARCH_VERSION, node.name, node.scope);
     let paths = settings::paths(&node);
     let version = parameters::of_programs(&paths).await?;
-    let catalog = Catalog::read(&paths).await?;
+    let catalog = ParameterCatalog::read(&paths).await?;
     let signals = systemd::listen()?;
 
     let _alone = data_dir_lock::lock(&paths)?;
     data_dir_lock::tidy(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
-    let post = Post::new(&paths).context("finding the folder of this program")?;
+    let post = FencerLaunch::new(&paths).context("finding the folder of this program")?;
     let rest_port = off_loop(move || Ok(rest_port::former(&post))).await?;
 
     let (known, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
@@ -106,7 +106,7 @@ async fn live(loaded: Loaded, source: Source) -> anyhow::Result<i32> {
             return Err(error.into());
         }
     };
-    let found = Found {
+    let found = StartupChecks {
         node,
         connection: connection.clone(),
         paths,
@@ -124,25 +124,35 @@ async fn live(loaded: Loaded, source: Source) -> anyhow::Result<i32> {
 }
 
 /// The results of the checks before the store is used.
-struct Found {
+struct StartupChecks {
     node: Arc<NodeConfig>,
     connection: StoreConnection,
     paths: Paths,
     version: u32,
-    catalog: Catalog,
+    catalog: ParameterCatalog,
     grace: Option<Duration>,
     is_new: bool,
     /// The open port of the daemon before, if one ran here a moment ago.
     rest_port: Option<TcpListener>,
     signals: mpsc::Receiver<Signal>,
-    source: Source,
+    source: ConfigSource,
 }
 
-async fn with_store(mut found: Found, retries: Retries) -> anyhow::Result<i32> {
+async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
     let Some((dcs, view)) = wait_for_store::store(&mut found, &retries).await? else { return Ok(0) };
-    let Found { node, connection, paths, version, catalog, is_new, rest_port, signals, mut source, .. } =
-        found;
-    let client = Client::new(&api::client::ClientSettings::for_peers(&node.ctl))?;
+    let StartupChecks {
+        node,
+        connection,
+        paths,
+        version,
+        catalog,
+        is_new,
+        rest_port,
+        signals,
+        mut source,
+        ..
+    } = found;
+    let client = RestClient::new(&api::client::ClientSettings::for_peers(&node.ctl))?;
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
     }
@@ -165,7 +175,7 @@ async fn with_store(mut found: Found, retries: Retries) -> anyhow::Result<i32> {
     let (recorder, recollection) = recorder(&node, &retries)?;
     let (saved_memory, promises) =
         (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
-    let speech = Speech {
+    let rest_parts = RestParts {
         node: &node,
         dcs: &dcs,
         seen: &seen,
@@ -177,8 +187,8 @@ async fn with_store(mut found: Found, retries: Retries) -> anyhow::Result<i32> {
         paths: &settings.paths,
         known_timeline: saved_memory.memory().store.known.timeline,
     };
-    let Rest { status, inbox, quarantine_worker, refresh, end, serving } =
-        speech.start(&mut source, &mut background)?;
+    let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
+        rest_parts.start(&mut source, &mut background)?;
     let members = member_secret::SecretTask {
         dcs: dcs.clone(),
         seen: seen.clone(),
@@ -188,7 +198,7 @@ async fn with_store(mut found: Found, retries: Retries) -> anyhow::Result<i32> {
     };
     background.spawn(members.run());
     let flags = Arc::clone(&lease.flags);
-    let parts = Parts {
+    let parts = NodeParts {
         config: Configuration::new(settings, source, catalog, warned),
         store: StoreAccess::new(dcs, seen, connection),
         lease,
@@ -221,15 +231,15 @@ fn announce(settings: &Settings) {
 }
 
 /// The recorder of decisions, and its copy for REST.
-fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, Recollection)> {
-    let recollection = Recollection::default();
-    let header = Header {
+fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, RecentDecisions)> {
+    let recollection = RecentDecisions::default();
+    let header = RecordingHeader {
         matriarch_decisions: FORMAT,
         version: api::MATRIARCH_VERSION.to_owned(),
         scope: node.scope.clone(),
         name: node.name.to_string(),
     };
-    let config::Recorder { dir, size } = node.matriarch.recorder.clone();
+    let config::RecorderConfig { dir, size } = node.matriarch.recorder.clone();
     let recorder = Recorder::start(dir, size, header, recollection.clone(), retries.clone());
     Ok((recorder.context("starting the thread that records decisions")?, recollection))
 }
@@ -247,14 +257,14 @@ async fn lease_thread(
     settings: &Settings,
     connection: &StoreConnection,
 ) -> anyhow::Result<LeaseHandle> {
-    let lease = LeaseHandle::start(Terms {
+    let lease = LeaseHandle::start(LeaseSettings {
         me: node.name.clone(),
         connection: connection.clone(),
-        keys: Keys::new(&node.namespace, &node.scope),
+        keys: ClusterKeys::new(&node.namespace, &node.scope),
         ttl: settings.cluster.ttl,
         patience: settings.cluster.retry_timeout,
         paths: settings.paths.clone(),
-        post: Post::new(&settings.paths).context("finding the folder of this program")?,
+        post: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
     })?;
     lease.guarded(GUARD).await;
     // The first decision must know if a required firewall can be used.
@@ -264,12 +274,12 @@ async fn lease_thread(
 }
 
 /// The parts that the REST server needs.
-struct Speech<'a> {
+struct RestParts<'a> {
     node: &'a NodeConfig,
     dcs: &'a Dcs,
-    seen: &'a watch::Receiver<Seen>,
-    client: &'a Client,
-    recollection: Recollection,
+    seen: &'a watch::Receiver<WatchedView>,
+    client: &'a RestClient,
+    recollection: RecentDecisions,
     promises: &'a Arc<Promises>,
     lease: &'a LeaseHandle,
     /// The open port of the daemon before.
@@ -280,17 +290,17 @@ struct Speech<'a> {
 }
 
 /// The node's side of the REST server: status, commands, and the signal to stop.
-struct Rest {
+struct RestHandle {
     status: watch::Sender<Arc<NodeStatus>>,
-    inbox: mpsc::Receiver<Asked>,
+    inbox: mpsc::Receiver<PendingCommand>,
     quarantine_worker: QuarantineWorker,
     refresh: Arc<Notify>,
     end: watch::Sender<bool>,
     serving: std::thread::JoinHandle<()>,
 }
 
-impl Speech<'_> {
-    fn start(self, source: &mut Source, background: &mut JoinSet<()>) -> anyhow::Result<Rest> {
+impl RestParts<'_> {
+    fn start(self, source: &mut ConfigSource, background: &mut JoinSet<()>) -> anyhow::Result<RestHandle> {
         let Self { node, dcs, seen, client, recollection, promises, lease, rest_port, paths, known_timeline } =
             self;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
@@ -298,19 +308,19 @@ impl Speech<'_> {
         let (status, status_seen) = watch::channel(Arc::new(unknown));
         let (to_desk, desk_inbox) = mpsc::channel(64);
         let (to_node, inbox) = mpsc::channel(64);
-        let (to_custodian, errands) = mpsc::channel(8);
+        let (to_quarantine_worker, quarantine_tasks) = mpsc::channel(8);
         let refresh = Arc::new(Notify::new());
-        let inputs = Inputs {
+        let inputs = ServerInputs {
             status: status_seen.clone(),
             seen: seen.clone(),
             node: to_desk,
             look: Some(Arc::clone(&refresh)),
             recollection,
         };
-        let settings = api::server::Settings::from(&node.restapi);
+        let settings = api::server::ServerSettings::from(&node.restapi);
         let server = match rest_port {
-            Some(former) => Server::resume(&settings, inputs, former)?,
-            None => Server::bind(&settings, inputs)?,
+            Some(former) => RestServer::resume(&settings, inputs, former)?,
+            None => RestServer::bind(&settings, inputs)?,
         };
         lease.flags.fence.keep_rest_port(server.socket().ok());
         source.serve_with(server.reloader(), client.clone());
@@ -323,24 +333,24 @@ impl Speech<'_> {
             client: client.clone(),
             inbox: desk_inbox,
             to_node,
-            errands: to_custodian,
+            quarantine_tasks: to_quarantine_worker,
             promises: Arc::clone(promises),
             lease: lease.state.clone(),
-            records: rest::Records {
+            records: rest::RecordLocations {
                 paths: paths.clone(),
                 quarantine: node.matriarch.quarantine_dir.clone(),
             },
-            trial: Some(rest::Trial { source: Arc::new(source.again()) }),
+            trial: Some(rest::ConfigTrial { source: Arc::new(source.again()) }),
         };
         background.spawn(desk.run());
-        let quarantine_worker = QuarantineWorker::new(errands);
-        Ok(Rest { status, inbox, quarantine_worker, refresh, end, serving })
+        let quarantine_worker = QuarantineWorker::new(quarantine_tasks);
+        Ok(RestHandle { status, inbox, quarantine_worker, refresh, end, serving })
     }
 }
 
 /// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
 /// time (F28).
-async fn run_node(node: Node, flags: Arc<Flags>, paths: Paths) -> i32 {
+async fn run_node(node: Node, flags: Arc<LeaseFlags>, paths: Paths) -> i32 {
     let mut running = JoinSet::new();
     running.spawn(node.run());
     match running.join_next().await {
@@ -354,7 +364,7 @@ async fn run_node(node: Node, flags: Arc<Flags>, paths: Paths) -> i32 {
 }
 
 /// Fails if another running node uses the same name (as in Patroni). Warns if this is not known.
-async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &Client) -> anyhow::Result<()> {
+async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestClient) -> anyhow::Result<()> {
     let Some(url) = view.members.get(&node.name).and_then(|member| member.api_url.as_deref()) else {
         return Ok(());
     };
@@ -373,7 +383,7 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &Client
     };
     // Another program may use that port now.
     let is_member = |said: &serde_json::Value| {
-        said.get("state").is_some() && peers::speaks_for(said, &node.scope, &node.name)
+        said.get("state").is_some() && peers::is_answer_of(said, &node.scope, &node.name)
     };
     if answer.json().as_ref().is_some_and(is_member) {
         bail!(
@@ -386,8 +396,8 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &Client
 }
 
 /// Returns true if no program listens at the address. After any other error, the node may still run.
-fn is_refused(error: &AskError) -> bool {
-    matches!(error, AskError::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+fn is_refused(error: &CallError) -> bool {
+    matches!(error, CallError::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The settings of the cluster: from the store, or the cached copy, or the defaults of a new
@@ -439,7 +449,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_refused_connection_shows_that_a_node_is_gone() {
-        let client = Client::new(&ClientSettings::default()).unwrap();
+        let client = RestClient::new(&ClientSettings::default()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/patroni", listener.local_addr().unwrap());
         // The kernel accepts the connection, but no program answers.

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use api::command::{Command, Reply};
+use api::command::{CommandReply, RestCommand};
 use config::StoreConfig;
-use dcs::{ClusterView, Dcs, Keys, Moment, StoreError};
+use dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError};
 
 use super::early_rest::EarlyRest;
 use crate::lease::chain;
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
 use crate::os::systemd::Signal;
-use crate::postgres::controldata::{self, State};
-use crate::postgres::process::{self, Found};
-use crate::postgres::start_stop::{self, Stop};
+use crate::postgres::controldata::{self, DbState};
+use crate::postgres::process::{self, FoundProcesses};
+use crate::postgres::start_stop::{self, ShutdownMode};
 use crate::postgres::{Paths, off_loop};
 use crate::store::StoreConnection;
 
@@ -33,12 +33,12 @@ const STOP: &str = "stop Postgres, which takes writes without a lease";
 /// # Errors
 /// If the store refuses this node permanently.
 pub(super) async fn store(
-    found: &mut super::Found,
+    found: &mut super::StartupChecks,
     retries: &Retries,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
     let (paths, grace) = (found.paths.clone(), found.grace);
     let (rest, mut inbox) = EarlyRest::new(found, retries);
-    let keys = Keys::new(&found.node.namespace, &found.node.scope);
+    let keys = ClusterKeys::new(&found.node.namespace, &found.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, found.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
     let mut demoting = std::pin::pin!(async {
@@ -66,10 +66,10 @@ pub(super) async fn store(
             }
             never = &mut serving => match never {},
             Some(asked) = inbox.recv() => {
-                if asked.command != Command::Reload {
+                if asked.command != RestCommand::Reload {
                     let why = "this node waits for the store: matriarchctl why says what to do";
                     // The client may have closed the connection.
-                    let _ = asked.answer.send(Reply::text(503, why));
+                    let _ = asked.answer.send(CommandReply::text(503, why));
                     continue;
                 }
                 Some(asked.answer)
@@ -88,15 +88,15 @@ pub(super) async fn store(
         trying.set(keep_trying(&keys, found.connection.clone(), &rest));
         if let Some(reply) = reply {
             let _ = reply.send(match done {
-                Ok(()) => Reply::text(202, "reload scheduled"),
-                Err(why) => Reply::text(500, why),
+                Ok(()) => CommandReply::text(202, "reload scheduled"),
+                Err(why) => CommandReply::text(500, why),
             });
         }
     }
 }
 
 /// Reads the configuration again, for corrected addresses and passwords of the store.
-fn reload(found: &mut super::Found) -> Result<(), String> {
+fn reload(found: &mut super::StartupChecks) -> Result<(), String> {
     let node = found.source.reload(&found.node)?;
     match (&found.connection, &node.store) {
         (StoreConnection::Network(_), Some(store @ StoreConfig::Etcd(_))) => {
@@ -114,7 +114,7 @@ fn reload(found: &mut super::Found) -> Result<(), String> {
 }
 
 async fn keep_trying(
-    keys: &Keys,
+    keys: &ClusterKeys,
     connection: StoreConnection,
     rest: &EarlyRest,
 ) -> anyhow::Result<(Dcs, ClusterView)> {
@@ -134,8 +134,8 @@ async fn keep_trying(
         };
         match reached {
             Ok(reached) => return Ok(reached),
-            Err(Obstacle::Final(why)) => bail!(why),
-            Err(Obstacle::Passing(why)) => {
+            Err(StoreObstacle::Final(why)) => bail!(why),
+            Err(StoreObstacle::Passing(why)) => {
                 rest.waits(&why, connection.way_out());
                 // Ignore digits, because the waiting time is different in each message.
                 let gist: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
@@ -149,14 +149,14 @@ async fn keep_trying(
 }
 
 /// Why the store cannot be used.
-enum Obstacle {
+enum StoreObstacle {
     /// Try again later.
     Passing(String),
     /// This configuration cannot work.
     Final(String),
 }
 
-async fn look(connection: &StoreConnection, keys: &Keys) -> Result<(Dcs, ClusterView), Obstacle> {
+async fn look(connection: &StoreConnection, keys: &ClusterKeys) -> Result<(Dcs, ClusterView), StoreObstacle> {
     let (store, section) = connection.names();
     let asked = async {
         let dcs = connection.connect(keys.clone(), PATIENCE).await?;
@@ -164,18 +164,18 @@ async fn look(connection: &StoreConnection, keys: &Keys) -> Result<(Dcs, Cluster
         Ok::<_, StoreError>((dcs, view))
     };
     let (dcs, view) = asked.await.map_err(|error| match error {
-        StoreError::Auth(why) if why.contains("permission denied") => Obstacle::Final(format!(
+        StoreError::Auth(why) if why.contains("permission denied") => StoreObstacle::Final(format!(
             "{store} lets this node in, and does not let it read its cluster's keys ({why}): give the user of the section {section} \
              the rights (etcdctl role grant-permission ROLE --prefix=true readwrite {})",
             keys.prefix()
         )),
-        StoreError::Auth(why) => Obstacle::Final(format!(
+        StoreError::Auth(why) => StoreObstacle::Final(format!(
             "{store} refused user and password ({why}): correct them in the section {section}"
         )),
-        error => Obstacle::Passing(format!("{store}{}: {}", connection.place(), chain(&error))),
+        error => StoreObstacle::Passing(format!("{store}{}: {}", connection.place(), chain(&error))),
     })?;
     if view.is_closed() {
-        return Err(Obstacle::Final(format!(
+        return Err(StoreObstacle::Final(format!(
             "this cluster has moved to another store, and this node's configuration still names {store}: correct the \
              section {section}, as on the other nodes"
         )));
@@ -190,10 +190,12 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
         let of = paths.clone();
         let found = off_loop(move || {
             let head = controldata::head(&of.data_dir);
-            let primary = head.is_none_or(|head| head.state == State::InProduction);
+            let primary = head.is_none_or(|head| head.state == DbState::InProduction);
             let found = process::find(&of).map_err(std::io::Error::other)?;
             Ok(match found {
-                Found::Running(postmaster) if primary && !of.standby_signal().exists() => Some(postmaster),
+                FoundProcesses::Running(postmaster) if primary && !of.standby_signal().exists() => {
+                    Some(postmaster)
+                }
                 _ => None,
             })
         });
@@ -203,7 +205,7 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
                 if !said {
                     tracing::error!("Postgres is stopped: {why}");
                 }
-                start_stop::stop(paths, &postmaster, Stop::Fast, PATIENCE)
+                start_stop::stop(paths, &postmaster, ShutdownMode::Fast, PATIENCE)
                     .await
                     .map(drop)
                     .map_err(|error| chain(&error))
@@ -213,8 +215,11 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
         match done {
             Ok(()) => return retries.succeeded(STOP),
             Err(error) => {
-                if retries.fails_anew(STOP, &error, "stop Postgres on this host by hand, or restart the host")
-                {
+                if retries.failed_with_new_cause(
+                    STOP,
+                    &error,
+                    "stop Postgres on this host by hand, or restart the host",
+                ) {
                     tracing::error!("a primary without a lease could not be stopped: {error}");
                 }
             }

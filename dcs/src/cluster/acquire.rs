@@ -5,8 +5,8 @@ use config::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Dcs;
-use crate::keys::Place;
-use crate::lease::{Leadership, Session, leadership, put_leader};
+use crate::keys::RecordKey;
+use crate::lease::{Leadership, StoreSession, leadership, put_leader};
 use crate::records::{Leader, Revision, SyncState, Versioned};
 use crate::store::{Condition, StoreError, Txn, Write};
 use crate::{Moment, Timeline, json};
@@ -14,7 +14,7 @@ use crate::{Moment, Timeline, json};
 /// The timeline that a leader will create or already uses. No other node may create it. A node that
 /// does not know the last claim is refused, because it could choose the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Claim {
+pub struct TimelineClaim {
     /// Mod revision of the last claim that we know; 0 if there is none.
     pub after: Revision,
     /// The claimed timeline: higher than all timelines that are known to be used or claimed.
@@ -23,7 +23,7 @@ pub struct Claim {
 
 /// Result of an attempt to acquire the leader key.
 #[derive(Debug)]
-pub enum Acquire {
+pub enum AcquireResult {
     /// We are the leader. Authority counts from this moment (see [`crate::authority`]).
     Won(Leadership, Moment),
     /// Another node is the leader. If it is our own name, the key has another lease: call
@@ -44,12 +44,12 @@ impl Dcs {
     pub async fn acquire(
         &self,
         me: &NodeName,
-        session: &Session,
-        claim: Claim,
-    ) -> Result<Acquire, StoreError> {
+        session: &StoreSession,
+        claim: TimelineClaim,
+    ) -> Result<AcquireResult, StoreError> {
         // Boxed here and below, because the futures are large.
         let sent = Box::pin(self.fresh(session)).await?;
-        let key = self.path(&Place::Leader);
+        let key = self.path(&RecordKey::Leader);
         let txn = Txn {
             when: vec![Condition::Absent(key.clone()), self.unclaimed(claim)],
             then: vec![put_leader(&key, me, session), self.put_epoch(me), self.put_claim(me, claim)],
@@ -69,7 +69,7 @@ impl Dcs {
         leader: &Leader,
         sync: &Versioned<SyncState>,
     ) -> Result<bool, StoreError> {
-        let (key, record) = (self.path(&Place::Leader), self.path(&Place::Sync));
+        let (key, record) = (self.path(&RecordKey::Leader), self.path(&RecordKey::Sync));
         let txn = Txn {
             when: vec![
                 Condition::Value(key.clone(), leader.name.to_string()),
@@ -87,7 +87,7 @@ impl Dcs {
     }
 
     /// Returns when the session was last renewed. Renews it first if that was more than ttl/4 ago.
-    pub(crate) async fn fresh(&self, session: &Session) -> Result<Moment, StoreError> {
+    pub(crate) async fn fresh(&self, session: &StoreSession) -> Result<Moment, StoreError> {
         let sent = session.renewed();
         if Moment::now().since(sent) > session.ttl() / 4 {
             // We are not the leader yet, so the renewal may take as long as the next request.
@@ -102,13 +102,13 @@ impl Dcs {
         &self,
         txn: &Txn,
         me: &NodeName,
-        session: &Session,
+        session: &StoreSession,
         sent: Moment,
-    ) -> Result<Acquire, StoreError> {
-        let Some(record) = self.commit_surely(txn).await?.record else { return Ok(Acquire::Late) };
+    ) -> Result<AcquireResult, StoreError> {
+        let Some(record) = self.commit_until_known(txn).await?.record else { return Ok(AcquireResult::Late) };
         Ok(match leadership(me, session, &record) {
-            Some(won) => Acquire::Won(won, sent),
-            None => Acquire::HeldBy(json::leader(&record).name),
+            Some(won) => AcquireResult::Won(won, sent),
+            None => AcquireResult::HeldBy(json::leader(&record).name),
         })
     }
 
@@ -117,27 +117,27 @@ impl Dcs {
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if no attempt was answered in time; you can try again.
-    pub async fn claim(&self, leadership: &Leadership, claim: Claim) -> Result<bool, StoreError> {
+    pub async fn claim(&self, leadership: &Leadership, claim: TimelineClaim) -> Result<bool, StoreError> {
         let put = self.put_claim(leadership.holder(), claim);
         let Write::Put { key, value, .. } = &put else { return Ok(false) };
         let (key, value) = (key.clone(), value.clone());
-        let mut when = leadership.conditions(&self.path(&Place::Leader));
+        let mut when = leadership.conditions(&self.path(&RecordKey::Leader));
         when.push(self.unclaimed(claim));
-        let done = self.commit_surely(&Txn { when, then: vec![put], read: Some(key) }).await?;
+        let done = self.commit_until_known(&Txn { when, then: vec![put], read: Some(key) }).await?;
         Ok(done.held || done.record.is_some_and(|record| record.value == value))
     }
 
     /// Records the name of the new leader. This key remains when the leader key is deleted.
     pub(crate) fn put_epoch(&self, me: &NodeName) -> Write {
-        Write::Put { key: self.path(&Place::Epoch), value: me.to_string(), lease: 0 }
+        Write::Put { key: self.path(&RecordKey::Epoch), value: me.to_string(), lease: 0 }
     }
 
-    fn put_claim(&self, me: &NodeName, claim: Claim) -> Write {
+    fn put_claim(&self, me: &NodeName, claim: TimelineClaim) -> Write {
         let value = format!("{} {me}", claim.timeline.0);
-        Write::Put { key: self.path(&Place::Claim), value, lease: 0 }
+        Write::Put { key: self.path(&RecordKey::Claim), value, lease: 0 }
     }
 
-    fn unclaimed(&self, claim: Claim) -> Condition {
-        Condition::Modified(self.path(&Place::Claim), claim.after.0)
+    fn unclaimed(&self, claim: TimelineClaim) -> Condition {
+        Condition::Modified(self.path(&RecordKey::Claim), claim.after.0)
     }
 }

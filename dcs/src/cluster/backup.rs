@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Dcs;
-use crate::keys::{Keys, Place};
+use crate::keys::{ClusterKeys, RecordKey};
 use crate::records::{ClusterView, MOVED};
-use crate::store::{Condition, Snapshot, StoreError, Txn, Write};
+use crate::store::{Condition, StoreError, StoreSnapshot, Txn, Write};
 use crate::{SystemId, Timeline, json};
 
 /// The first field of a backup file.
@@ -106,24 +106,24 @@ pub enum DumpError {
 }
 
 /// True if the record is copied with the cluster.
-fn is_kept(keys: &Keys, key: &str) -> bool {
+fn is_kept(keys: &ClusterKeys, key: &str) -> bool {
     !matches!(
         keys.place(key),
         Some(
-            Place::Leader
-                | Place::Member(_)
-                | Place::Epoch
-                | Place::Bootstrap
-                | Place::Turn
+            RecordKey::Leader
+                | RecordKey::Member(_)
+                | RecordKey::Epoch
+                | RecordKey::Bootstrap
+                | RecordKey::Turn
                 // Backups contain no secret. The members write their secret into the new store.
-                | Place::Secret
+                | RecordKey::Secret
         )
     )
 }
 
 fn writes<'a>(
-    keys: &Keys,
-    snapshot: &Snapshot,
+    keys: &ClusterKeys,
+    snapshot: &StoreSnapshot,
     wanted: impl Iterator<Item = (&'a str, &'a str)> + Clone,
 ) -> Vec<Write> {
     let path = |relative: &str| format!("{}{relative}", keys.prefix());
@@ -206,27 +206,27 @@ impl Dcs {
         if paused != Some(true) {
             return Err(DumpError::NotPaused);
         }
-        let key = self.path(&Place::Leader);
+        let key = self.path(&RecordKey::Leader);
         // The position in `status` changes all the time, and does not matter for decisions.
         let guarded = [
-            Place::Leader,
-            Place::Epoch,
-            Place::Claim,
-            Place::Initialize,
-            Place::Config,
-            Place::History,
-            Place::Failover,
-            Place::Sync,
-            Place::Failsafe,
+            RecordKey::Leader,
+            RecordKey::Epoch,
+            RecordKey::Claim,
+            RecordKey::Initialize,
+            RecordKey::Config,
+            RecordKey::History,
+            RecordKey::Failover,
+            RecordKey::Sync,
+            RecordKey::Failsafe,
         ];
         let when = guarded.iter().map(|place| self.unchanged(place, &snapshot)).collect();
         let then = vec![Write::Put { key: key.clone(), value: MOVED.to_owned(), lease: 0 }];
-        let done = self.commit_surely(&Txn { when, then, read: Some(key) }).await?;
+        let done = self.commit_until_known(&Txn { when, then, read: Some(key) }).await?;
         let closed = done.held || done.record.is_some_and(|record| record.value == MOVED);
         if closed { Ok(self.dump_of(store, &view, &snapshot)?) } else { Err(DumpError::Raced) }
     }
 
-    fn dump_of(&self, store: &str, view: &ClusterView, snapshot: &Snapshot) -> Result<Dump, StoreError> {
+    fn dump_of(&self, store: &str, view: &ClusterView, snapshot: &StoreSnapshot) -> Result<Dump, StoreError> {
         let prefix = self.keys().prefix();
         let kept =
             snapshot.records.iter().filter(|record| record.lease == 0 && is_kept(self.keys(), &record.key));
@@ -288,17 +288,17 @@ impl Dcs {
             let (theirs, ours) = (format!("epoch {}", dump.epoch), format!("epoch {epoch}"));
             return Err(DumpError::Older { theirs, ours });
         }
-        let guarded = [Place::Leader, Place::Epoch, Place::Claim];
+        let guarded = [RecordKey::Leader, RecordKey::Epoch, RecordKey::Claim];
         let when = guarded.iter().map(|place| self.unchanged(place, &snapshot)).collect();
         let texts = dump.records.iter().map(|(path, value)| (path.as_str(), value.as_str()));
         let mut then = writes(self.keys(), &snapshot, texts);
-        then.push(Write::Delete(self.path(&Place::Leader)));
+        then.push(Write::Delete(self.path(&RecordKey::Leader)));
         let done = self.commit(&Txn { when, then, read: None }).await?;
         if done.held { Ok(dump.records.len()) } else { Err(DumpError::Raced) }
     }
 
     /// The record is the same as in the snapshot.
-    fn unchanged(&self, place: &Place, snapshot: &Snapshot) -> Condition {
+    fn unchanged(&self, place: &RecordKey, snapshot: &StoreSnapshot) -> Condition {
         let key = self.path(place);
         let found = snapshot.records.iter().find(|record| record.key == key);
         Condition::Modified(key, found.map_or(0, |record| record.modified))

@@ -6,13 +6,13 @@ use std::time::Duration;
 use config::{Address, StoreConfig};
 
 use crate::cluster::Dcs;
-use crate::keys::Keys;
+use crate::keys::ClusterKeys;
 use crate::store::StoreError;
 use crate::store::backend::Backend;
-use crate::store::etcd::Etcd;
-use crate::store::faulty::{Faults, Faulty};
+use crate::store::etcd::EtcdStore;
+use crate::store::faulty::{FaultQueue, FaultyStore};
 use crate::store::memory::MemoryStore;
-use crate::store::raft::{Embedded, Raft, StoreMember};
+use crate::store::raft::{EmbeddedMember, RaftStore, StoreMember};
 
 impl Dcs {
     /// Prepares a connection to the store, without sending a request. If the store is down, the
@@ -21,10 +21,14 @@ impl Dcs {
     ///
     /// # Errors
     /// [`StoreError::Settings`] if an address or a certificate cannot be used.
-    pub async fn connect(store: &StoreConfig, keys: Keys, patience: Duration) -> Result<Self, StoreError> {
+    pub async fn connect(
+        store: &StoreConfig,
+        keys: ClusterKeys,
+        patience: Duration,
+    ) -> Result<Self, StoreError> {
         let backend = match store {
-            StoreConfig::Etcd(etcd) => Backend::Etcd(Etcd::new(etcd).await?),
-            StoreConfig::Raft(raft) => Backend::Raft(Raft::remote(raft)?),
+            StoreConfig::Etcd(etcd) => Backend::Etcd(EtcdStore::new(etcd).await?),
+            StoreConfig::Raft(raft) => Backend::Raft(RaftStore::remote(raft)?),
         };
         Ok(Self::over(backend, keys, patience))
     }
@@ -35,27 +39,40 @@ impl Dcs {
     /// As [`Dcs::connect`].
     pub async fn connect_faulty(
         store: &StoreConfig,
-        keys: Keys,
+        keys: ClusterKeys,
         patience: Duration,
-        faults: Faults,
+        faults: FaultQueue,
     ) -> Result<Self, StoreError> {
         let backend = match store {
-            StoreConfig::Etcd(etcd) => Backend::FaultyEtcd(Faulty { store: Etcd::new(etcd).await?, faults }),
-            StoreConfig::Raft(raft) => Backend::FaultyRaft(Faulty { store: Raft::remote(raft)?, faults }),
+            StoreConfig::Etcd(etcd) => {
+                Backend::FaultyEtcd(FaultyStore { store: EtcdStore::new(etcd).await?, faults })
+            }
+            StoreConfig::Raft(raft) => {
+                Backend::FaultyRaft(FaultyStore { store: RaftStore::remote(raft)?, faults })
+            }
         };
         Ok(Self::over(backend, keys, patience))
     }
 
     /// Connects to the built-in Raft store through the member in this process.
     #[must_use]
-    pub fn embedded(member: &Embedded, keys: Keys, patience: Duration) -> Self {
-        Self::over(Backend::Raft(Raft::local(member)), keys, patience)
+    pub fn embedded(member: &EmbeddedMember, keys: ClusterKeys, patience: Duration) -> Self {
+        Self::over(Backend::Raft(RaftStore::local(member)), keys, patience)
     }
 
     /// Like [`Dcs::embedded`], with faults for tests.
     #[must_use]
-    pub fn embedded_faulty(member: &Embedded, keys: Keys, patience: Duration, faults: Faults) -> Self {
-        Self::over(Backend::FaultyRaft(Faulty { store: Raft::local(member), faults }), keys, patience)
+    pub fn embedded_faulty(
+        member: &EmbeddedMember,
+        keys: ClusterKeys,
+        patience: Duration,
+        faults: FaultQueue,
+    ) -> Self {
+        Self::over(
+            Backend::FaultyRaft(FaultyStore { store: RaftStore::local(member), faults }),
+            keys,
+            patience,
+        )
     }
 
     /// Returns the members of the built-in Raft store.
@@ -87,13 +104,18 @@ impl Dcs {
 
     /// Creates a cluster in a store in memory, for tests and simulations.
     #[must_use]
-    pub fn in_memory(memory: MemoryStore, keys: Keys, patience: Duration) -> Self {
+    pub fn in_memory(memory: MemoryStore, keys: ClusterKeys, patience: Duration) -> Self {
         Self::over(Backend::Memory(memory), keys, patience)
     }
 
     /// Like [`Dcs::in_memory`], with faults.
     #[must_use]
-    pub fn in_faulty_memory(memory: MemoryStore, keys: Keys, patience: Duration, faults: Faults) -> Self {
-        Self::over(Backend::FaultyMemory(Faulty { store: memory, faults }), keys, patience)
+    pub fn in_faulty_memory(
+        memory: MemoryStore,
+        keys: ClusterKeys,
+        patience: Duration,
+        faults: FaultQueue,
+    ) -> Self {
+        Self::over(Backend::FaultyMemory(FaultyStore { store: memory, faults }), keys, patience)
     }
 }

@@ -3,9 +3,9 @@
 
 use crate::Revision;
 use crate::cluster::Dcs;
-use crate::keys::Place;
-use crate::lease::Session;
-use crate::store::{Condition, Event, Store as _, StoreError, Txn, Write};
+use crate::keys::RecordKey;
+use crate::lease::StoreSession;
+use crate::store::{Condition, Store as _, StoreError, Txn, WatchEvent, Write};
 
 impl Dcs {
     /// Takes the lock under this session if it is free. Returns `None` on success, otherwise the
@@ -14,14 +14,14 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::LeaseGone`] if the session expired. [`StoreError::Unknown`] if no attempt was
     /// answered in time; you can try again.
-    pub async fn take_turn(&self, session: &Session, what: &str) -> Result<Option<String>, StoreError> {
-        let key = self.path(&Place::Turn);
+    pub async fn take_turn(&self, session: &StoreSession, what: &str) -> Result<Option<String>, StoreError> {
+        let key = self.path(&RecordKey::Turn);
         let txn = Txn {
             when: vec![Condition::Absent(key.clone())],
             then: vec![Write::Put { key: key.clone(), value: what.to_owned(), lease: session.lease() }],
             read: Some(key),
         };
-        let found = self.commit_surely(&txn).await?.record;
+        let found = self.commit_until_known(&txn).await?.record;
         let others = found.filter(|record| record.lease != session.lease());
         Ok(others.map(|record| record.value))
     }
@@ -30,8 +30,8 @@ impl Dcs {
     ///
     /// # Errors
     /// Any error of the store. The lock may then still be held.
-    pub async fn turn_ends(&self) -> Result<(), StoreError> {
-        let (backend, key) = (self.backend(), self.path(&Place::Turn));
+    pub async fn wait_for_lock(&self) -> Result<(), StoreError> {
+        let (backend, key) = (self.backend(), self.path(&RecordKey::Turn));
         let patience = self.patience();
         let found = backend.load(&key, patience).await?;
         if !found.records.iter().any(|record| record.key == key) {
@@ -39,7 +39,8 @@ impl Dcs {
         }
         let mut watch = backend.watch(&key, Revision(found.revision.0 + 1), patience).await?;
         loop {
-            let ended = |event: &Event| matches!(event, Event::Delete { key: gone, .. } if *gone == key);
+            let ended =
+                |event: &WatchEvent| matches!(event, WatchEvent::Delete { key: gone, .. } if *gone == key);
             if watch.next().await?.events.iter().any(ended) {
                 return Ok(());
             }

@@ -18,31 +18,31 @@ use config::NodeName;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::keys::{Keys, Place};
-use crate::lease::Session;
+use crate::keys::{ClusterKeys, RecordKey};
+use crate::lease::StoreSession;
 use crate::records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Member, Revision, Status, SyncState,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Member, Revision, StatusRecord, SyncState,
 };
 use crate::store::backend::Backend;
-use crate::store::retry::Pauses;
-use crate::store::{Committed, Condition, Patience, Snapshot, Store as _, StoreError, Txn, Write};
-use crate::{Lsn, Moment, Seen, SystemId, json};
+use crate::store::retry::RetryDelays;
+use crate::store::{Committed, Condition, Store as _, StoreError, StoreSnapshot, Timeouts, Txn, Write};
+use crate::{Lsn, Moment, SystemId, WatchedView, json};
 
 /// The records of one cluster in its store. Clones share the connection.
 #[derive(Clone)]
-pub struct Dcs(Arc<Inner>);
+pub struct Dcs(Arc<DcsInner>);
 
-struct Inner {
+struct DcsInner {
     backend: Backend,
-    keys: Keys,
+    keys: ClusterKeys,
     /// The timeout of requests, in milliseconds.
     patience: AtomicU64,
-    seen: watch::Sender<Seen>,
+    seen: watch::Sender<WatchedView>,
 }
 
 /// Result of a write with a guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Guarded {
+pub enum GuardedWrite {
     /// The record was written at this revision.
     Written(Revision),
     /// Refused, because the record had changed. A view older than this revision may not show the
@@ -51,9 +51,9 @@ pub enum Guarded {
 }
 
 impl Dcs {
-    pub(crate) fn over(backend: Backend, keys: Keys, patience: Duration) -> Self {
-        let seen = watch::Sender::new(Seen::default());
-        let dcs = Self(Arc::new(Inner { backend, keys, patience: AtomicU64::new(0), seen }));
+    pub(crate) fn over(backend: Backend, keys: ClusterKeys, patience: Duration) -> Self {
+        let seen = watch::Sender::new(WatchedView::default());
+        let dcs = Self(Arc::new(DcsInner { backend, keys, patience: AtomicU64::new(0), seen }));
         dcs.set_patience(patience);
         dcs
     }
@@ -65,7 +65,7 @@ impl Dcs {
 
     /// The keys of this cluster.
     #[must_use]
-    pub fn keys(&self) -> &Keys {
+    pub fn keys(&self) -> &ClusterKeys {
         &self.0.keys
     }
 
@@ -78,7 +78,7 @@ impl Dcs {
     }
 
     /// Reads all records. Returns them parsed and raw.
-    pub(crate) async fn read_all(&self) -> Result<(ClusterView, Snapshot), StoreError> {
+    pub(crate) async fn read_all(&self) -> Result<(ClusterView, StoreSnapshot), StoreError> {
         let sent = Moment::now();
         let snapshot = self.backend().load(&self.0.keys.prefix(), self.patience()).await?;
         self.touch(sent);
@@ -92,13 +92,13 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if no attempt was answered in time; you can try again.
     pub async fn claim_initialize(&self, me: &NodeName) -> Result<bool, StoreError> {
-        let (initialize, claim) = (self.path(&Place::Initialize), self.path(&Place::Bootstrap));
+        let (initialize, claim) = (self.path(&RecordKey::Initialize), self.path(&RecordKey::Bootstrap));
         let txn = Txn {
             when: vec![Condition::Absent(initialize.clone())],
             then: vec![put(initialize.clone(), String::new()), put(claim.clone(), me.to_string())],
             read: None,
         };
-        if self.commit_surely(&txn).await?.held {
+        if self.commit_until_known(&txn).await?.held {
             return Ok(true);
         }
         let ours = Txn {
@@ -118,7 +118,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn write_initialize(&self, id: SystemId) -> Result<bool, StoreError> {
-        let key = self.path(&Place::Initialize);
+        let key = self.path(&RecordKey::Initialize);
         loop {
             let read = Txn { read: Some(key.clone()), ..Txn::default() };
             let found = self.commit(&read).await?.record;
@@ -128,7 +128,7 @@ impl Dcs {
             }
             let txn = Txn {
                 when: vec![Condition::Modified(key.clone(), found.map_or(0, |record| record.modified))],
-                then: vec![put(key.clone(), id.to_string()), Write::Delete(self.path(&Place::Bootstrap))],
+                then: vec![put(key.clone(), id.to_string()), Write::Delete(self.path(&RecordKey::Bootstrap))],
                 read: None,
             };
             if self.commit(&txn).await?.held {
@@ -142,7 +142,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn delete_initialize(&self, me: &NodeName) -> Result<bool, StoreError> {
-        let (initialize, claim) = (self.path(&Place::Initialize), self.path(&Place::Bootstrap));
+        let (initialize, claim) = (self.path(&RecordKey::Initialize), self.path(&RecordKey::Bootstrap));
         let txn = Txn {
             when: vec![
                 Condition::Value(initialize.clone(), String::new()),
@@ -161,7 +161,7 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown: read the record before you try again.
     pub async fn write_config(&self, value: &Value, guard: Option<Revision>) -> Result<bool, StoreError> {
         let guard = guard.unwrap_or(Revision(0));
-        Ok(self.guarded_put(&Place::Config, value.to_string(), guard).await?.is_some())
+        Ok(self.guarded_put(&RecordKey::Config, value.to_string(), guard).await?.is_some())
     }
 
     /// Writes the dynamic configuration without a guard (REST `PUT /config`).
@@ -169,7 +169,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn put_config(&self, value: &Value) -> Result<(), StoreError> {
-        self.plain_put(&Place::Config, value.to_string(), 0).await
+        self.plain_put(&RecordKey::Config, value.to_string(), 0).await
     }
 
     /// Writes our member record under the session's lease. No guard, because only this node writes
@@ -182,17 +182,17 @@ impl Dcs {
         &self,
         me: &NodeName,
         member: &Member,
-        session: &Session,
+        session: &StoreSession,
     ) -> Result<(), StoreError> {
-        self.plain_put(&Place::Member(me.clone()), json::member_text(member), session.lease()).await
+        self.plain_put(&RecordKey::Member(me.clone()), json::member_text(member), session.lease()).await
     }
 
     /// Writes the leader's position and slots. No guard, because only the leader writes them.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown.
-    pub async fn write_status(&self, status: &Status) -> Result<(), StoreError> {
-        self.plain_put(&Place::Status, json::status_text(status), 0).await
+    pub async fn write_status(&self, status: &StatusRecord) -> Result<(), StoreError> {
+        self.plain_put(&RecordKey::Status, json::status_text(status), 0).await
     }
 
     /// Writes the leader's position for Patroni before 2.1.0 (P048). No guard.
@@ -200,7 +200,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn write_optime_leader(&self, lsn: Lsn) -> Result<(), StoreError> {
-        self.plain_put(&Place::OptimeLeader, lsn.0.to_string(), 0).await
+        self.plain_put(&RecordKey::OptimeLeader, lsn.0.to_string(), 0).await
     }
 
     /// Writes the timeline history. Guard: the leader key has this epoch, so that an old leader
@@ -210,8 +210,8 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn write_history(&self, rows: &[HistoryRow], epoch: Epoch) -> Result<bool, StoreError> {
         let txn = Txn {
-            when: vec![Condition::Created(self.path(&Place::Leader), epoch.0)],
-            then: vec![put(self.path(&Place::History), json::history_text(rows))],
+            when: vec![Condition::Created(self.path(&RecordKey::Leader), epoch.0)],
+            then: vec![put(self.path(&RecordKey::History), json::history_text(rows))],
             read: None,
         };
         Ok(self.commit(&txn).await?.held)
@@ -223,7 +223,7 @@ impl Dcs {
     /// # Errors
     /// If the store does not answer.
     pub async fn read_repositories(&self) -> Result<Option<String>, StoreError> {
-        let read = Txn { read: Some(self.path(&Place::Repositories)), ..Txn::default() };
+        let read = Txn { read: Some(self.path(&RecordKey::Repositories)), ..Txn::default() };
         Ok(self.commit(&read).await?.record.map(|record| record.value))
     }
 
@@ -234,8 +234,8 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn write_repositories(&self, value: String, epoch: Epoch) -> Result<bool, StoreError> {
         let txn = Txn {
-            when: vec![Condition::Created(self.path(&Place::Leader), epoch.0)],
-            then: vec![put(self.path(&Place::Repositories), value)],
+            when: vec![Condition::Created(self.path(&RecordKey::Leader), epoch.0)],
+            then: vec![put(self.path(&RecordKey::Repositories), value)],
             read: None,
         };
         Ok(self.commit(&txn).await?.held)
@@ -254,15 +254,15 @@ impl Dcs {
         epoch: Epoch,
         guard: Revision,
     ) -> Result<bool, StoreError> {
-        let key = self.path(&Place::Failsafe);
-        let votes = self.path(&Place::Voters);
+        let key = self.path(&RecordKey::Failsafe);
+        let votes = self.path(&RecordKey::Voters);
         let votes = match voters.is_empty() {
             true => Write::Delete(votes),
             false => put(votes, json::voters_text(voters)),
         };
         let txn = Txn {
             when: vec![
-                Condition::Created(self.path(&Place::Leader), epoch.0),
+                Condition::Created(self.path(&RecordKey::Leader), epoch.0),
                 Condition::Modified(key.clone(), guard.0),
             ],
             then: vec![put(key, json::failsafe_text(members)), votes],
@@ -295,27 +295,31 @@ impl Dcs {
 
     async fn put_failover(&self, value: String, guard: Option<Revision>) -> Result<bool, StoreError> {
         match guard {
-            Some(guard) => Ok(self.guarded_put(&Place::Failover, value, guard).await?.is_some()),
-            None => self.plain_put(&Place::Failover, value, 0).await.map(|()| true),
+            Some(guard) => Ok(self.guarded_put(&RecordKey::Failover, value, guard).await?.is_some()),
+            None => self.plain_put(&RecordKey::Failover, value, 0).await.map(|()| true),
         }
     }
 
     /// Writes the synchronous standbys. Guard: the record has mod revision `guard`; with `None`, it
-    /// does not exist. After [`Guarded::Refused`], read the record again.
+    /// does not exist. After [`GuardedWrite::Refused`], read the record again.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown: read the record before you try again.
-    pub async fn write_sync(&self, sync: &SyncState, guard: Option<Revision>) -> Result<Guarded, StoreError> {
+    pub async fn write_sync(
+        &self,
+        sync: &SyncState,
+        guard: Option<Revision>,
+    ) -> Result<GuardedWrite, StoreError> {
         let value = json::sync_text(sync);
-        self.guarded(&Place::Sync, guard.unwrap_or(Revision(0)), |key| put(key, value)).await
+        self.guarded(&RecordKey::Sync, guard.unwrap_or(Revision(0)), |key| put(key, value)).await
     }
 
     /// Deletes the record of the synchronous standbys. Guard: it has mod revision `guard`.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown: read the record before you try again.
-    pub async fn delete_sync(&self, guard: Revision) -> Result<Guarded, StoreError> {
-        self.guarded(&Place::Sync, guard, Write::Delete).await
+    pub async fn delete_sync(&self, guard: Revision) -> Result<GuardedWrite, StoreError> {
+        self.guarded(&RecordKey::Sync, guard, Write::Delete).await
     }
 
     /// Deletes all records of the cluster (`remove`). No guard.
@@ -327,33 +331,42 @@ impl Dcs {
         self.commit(&txn).await.map(drop)
     }
 
-    pub(crate) async fn plain_put(&self, place: &Place, value: String, lease: i64) -> Result<(), StoreError> {
+    pub(crate) async fn plain_put(
+        &self,
+        place: &RecordKey,
+        value: String,
+        lease: i64,
+    ) -> Result<(), StoreError> {
         let then = vec![Write::Put { key: self.path(place), value, lease }];
         self.commit(&Txn { then, ..Txn::default() }).await.map(drop)
     }
 
     async fn guarded_put(
         &self,
-        place: &Place,
+        place: &RecordKey,
         value: String,
         guard: Revision,
     ) -> Result<Option<Revision>, StoreError> {
         Ok(match self.guarded(place, guard, |key| put(key, value)).await? {
-            Guarded::Written(revision) => Some(revision),
-            Guarded::Refused(_) => None,
+            GuardedWrite::Written(revision) => Some(revision),
+            GuardedWrite::Refused(_) => None,
         })
     }
 
     async fn guarded(
         &self,
-        place: &Place,
+        place: &RecordKey,
         guard: Revision,
         write: impl FnOnce(String) -> Write,
-    ) -> Result<Guarded, StoreError> {
+    ) -> Result<GuardedWrite, StoreError> {
         let key = self.path(place);
         let when = vec![Condition::Modified(key.clone(), guard.0)];
         let done = self.commit(&Txn { when, then: vec![write(key)], read: None }).await?;
-        Ok(if done.held { Guarded::Written(done.revision) } else { Guarded::Refused(done.revision) })
+        Ok(if done.held {
+            GuardedWrite::Written(done.revision)
+        } else {
+            GuardedWrite::Refused(done.revision)
+        })
     }
 
     /// Runs a transaction once, and notes when the store answered.
@@ -361,7 +374,7 @@ impl Dcs {
         self.commit_within(txn, self.patience()).await
     }
 
-    pub(crate) async fn commit_within(&self, txn: &Txn, patience: Patience) -> Result<Committed, StoreError> {
+    pub(crate) async fn commit_within(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
         let sent = Moment::now();
         let done = Box::pin(self.backend().commit(txn, patience)).await;
         if matches!(done, Ok(_) | Err(StoreError::Refused(_) | StoreError::LeaseGone | StoreError::NoSpace)) {
@@ -373,12 +386,12 @@ impl Dcs {
     /// Repeats a transaction until its result is known or the timeout ends. Use it only if success
     /// makes its own conditions false, so that it runs at most once. The caller must check whose
     /// write succeeded.
-    pub(crate) async fn commit_surely(&self, txn: &Txn) -> Result<Committed, StoreError> {
+    pub(crate) async fn commit_until_known(&self, txn: &Txn) -> Result<Committed, StoreError> {
         let end = Moment::now() + self.patience().total;
-        let mut pauses = Pauses::new(Duration::from_millis(20), Duration::from_millis(500));
+        let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
             let left = Moment::now().until(end);
-            match self.commit_within(txn, Patience::within(left)).await {
+            match self.commit_within(txn, Timeouts::within(left)).await {
                 Err(StoreError::Unknown(why)) => {
                     let pause = pauses.next();
                     if Moment::now().until(end) <= pause {
@@ -391,7 +404,7 @@ impl Dcs {
         }
     }
 
-    pub(crate) fn path(&self, place: &Place) -> String {
+    pub(crate) fn path(&self, place: &RecordKey) -> String {
         self.0.keys.path(place)
     }
 
@@ -399,12 +412,12 @@ impl Dcs {
         &self.0.backend
     }
 
-    pub(crate) fn seen(&self) -> &watch::Sender<Seen> {
+    pub(crate) fn seen(&self) -> &watch::Sender<WatchedView> {
         &self.0.seen
     }
 
-    pub(crate) fn patience(&self) -> Patience {
-        Patience::within(Duration::from_millis(self.0.patience.load(Ordering::Relaxed)))
+    pub(crate) fn patience(&self) -> Timeouts {
+        Timeouts::within(Duration::from_millis(self.0.patience.load(Ordering::Relaxed)))
     }
 
     /// Notes that the store answered a request sent at `sent`, without notifying the watchers.

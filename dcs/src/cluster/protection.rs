@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::{NodeName, Secret};
 
 use crate::cluster::Dcs;
-use crate::keys::Place;
+use crate::keys::RecordKey;
 use crate::store::{Condition, StoreError, Txn, Write};
 
 impl Dcs {
@@ -16,7 +16,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn write_audit(&self, me: &NodeName, head: &str) -> Result<(), StoreError> {
-        self.plain_put(&Place::Audit(me.clone()), head.to_owned(), 0).await
+        self.plain_put(&RecordKey::Audit(me.clone()), head.to_owned(), 0).await
     }
 
     /// Disables the protection of the records for `span`. The store ends this time itself, even if
@@ -26,7 +26,7 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn unprotect(&self, who: &str, span: Duration) -> Result<(), StoreError> {
         let lease = self.open_session(span).await?.lease();
-        self.plain_put(&Place::Unprotected, who.to_owned(), lease).await
+        self.plain_put(&RecordKey::Unprotected, who.to_owned(), lease).await
     }
 
     /// Writes the members' secret. Guard: there is none yet. Returns `false` if another member was
@@ -35,7 +35,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown. The next view shows it.
     pub async fn write_secret(&self, secret: &Secret) -> Result<bool, StoreError> {
-        let key = self.path(&Place::Secret);
+        let key = self.path(&RecordKey::Secret);
         let write = Write::Put { key: key.clone(), value: secret.reveal().to_owned(), lease: 0 };
         let txn = Txn { when: vec![Condition::Absent(key)], then: vec![write], read: None };
         Ok(self.commit(&txn).await?.held)
@@ -47,6 +47,6 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn replace_secret(&self, secret: &Secret) -> Result<(), StoreError> {
-        self.plain_put(&Place::Secret, secret.reveal().to_owned(), 0).await
+        self.plain_put(&RecordKey::Secret, secret.reveal().to_owned(), 0).await
     }
 }

@@ -2,7 +2,7 @@
 //! and an idle cluster writes nothing, so the problem would stay hidden.
 
 use crate::cluster::Dcs;
-use crate::keys::Place;
+use crate::keys::RecordKey;
 use crate::store::{Condition, StoreError, Txn, Write};
 
 impl Dcs {
@@ -12,7 +12,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::NoSpace`] if the store accepts no writes.
     pub async fn has_room(&self) -> Result<(), StoreError> {
-        let key = self.path(&Place::Status);
+        let key = self.path(&RecordKey::Status);
         let write = Write::Put { key: key.clone(), value: String::new(), lease: 0 };
         let txn = Txn { when: vec![Condition::Modified(key, -1)], then: vec![write], read: None };
         self.commit(&txn).await.map(drop)

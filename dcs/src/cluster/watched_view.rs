@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use crate::cluster::Dcs;
 use crate::records::ClusterView;
-use crate::store::retry::Pauses;
-use crate::store::{Batch, Event, Patience, Record, Snapshot, Store as _, StoreError};
+use crate::store::retry::RetryDelays;
+use crate::store::{Record, Store as _, StoreError, StoreSnapshot, Timeouts, WatchBatch, WatchEvent};
 use crate::{Moment, Revision, json};
 
 /// Timeout of one attempt to read all records or to open the watch.
@@ -23,7 +23,7 @@ const STOOD: Duration = Duration::from_secs(1);
 
 /// The latest state of the store that this node has seen.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct WatchedView {
     /// The newest view; `None` until the store was read for the first time.
     pub view: Option<Arc<ClusterView>>,
     /// The store answered a request that was sent at this moment.
@@ -38,7 +38,7 @@ pub struct Seen {
 }
 
 /// The cluster's records: the result of the first read plus all later events.
-struct Fold {
+struct ViewBuilder {
     /// The revision of the first read. Events up to this revision are already included.
     listed: i64,
     /// The highest revision that was applied.
@@ -50,7 +50,7 @@ struct Fold {
 
 /// Result of applying an event.
 #[derive(Debug, PartialEq, Eq)]
-enum Folded {
+enum EventEffect {
     /// A record has changed.
     Changed,
     /// The event is already known, or older than the record.
@@ -59,8 +59,8 @@ enum Folded {
     Doubtful,
 }
 
-impl Fold {
-    fn new(snapshot: Snapshot) -> Self {
+impl ViewBuilder {
+    fn new(snapshot: StoreSnapshot) -> Self {
         let records = snapshot.records.into_iter().map(|record| (record.key.clone(), record)).collect();
         let at = snapshot.revision.0;
         Self { listed: at, revision: at, records, gone: BTreeMap::new() }
@@ -68,38 +68,38 @@ impl Fold {
 
     /// Applies one event. `before` is the revision before the event's batch, because all events of
     /// a transaction have the same revision and arrive in one batch.
-    fn apply(&mut self, event: Event, before: i64) -> Folded {
+    fn apply(&mut self, event: WatchEvent, before: i64) -> EventEffect {
         let (key, modified) = match &event {
-            Event::Put(record) => (&record.key, record.modified),
-            Event::Delete { key, modified } => (key, *modified),
+            WatchEvent::Put(record) => (&record.key, record.modified),
+            WatchEvent::Delete { key, modified } => (key, *modified),
         };
         let known = self.records.get(key).map(|record| record.modified).or(self.gone.get(key).copied());
         if modified <= self.listed.max(known.unwrap_or(0)) {
-            return Folded::Old;
+            return EventEffect::Old;
         }
         match event {
-            Event::Put(record) => {
+            WatchEvent::Put(record) => {
                 self.gone.remove(&record.key);
                 self.records.insert(record.key.clone(), record);
             }
-            Event::Delete { key, .. } => {
+            WatchEvent::Delete { key, .. } => {
                 self.records.remove(&key);
                 self.gone.insert(key, modified);
             }
         }
         self.revision = self.revision.max(modified);
-        if modified <= before { Folded::Doubtful } else { Folded::Changed }
+        if modified <= before { EventEffect::Doubtful } else { EventEffect::Changed }
     }
 
     /// Applies a batch of events. Returns an error if they are out of order.
-    fn fold(&mut self, batch: Batch) -> Result<bool, StoreError> {
+    fn fold(&mut self, batch: WatchBatch) -> Result<bool, StoreError> {
         let before = self.revision;
         let mut changed = false;
         for event in batch.events {
             match self.apply(event, before) {
-                Folded::Changed => changed = true,
-                Folded::Old => {}
-                Folded::Doubtful => return Err(StoreError::Gap("events came out of order".to_owned())),
+                EventEffect::Changed => changed = true,
+                EventEffect::Old => {}
+                EventEffect::Doubtful => return Err(StoreError::Gap("events came out of order".to_owned())),
             }
         }
         Ok(changed)
@@ -111,22 +111,22 @@ impl Dcs {
     /// receiver is notified when a record changes and when the store is lost or back. One such
     /// future is enough for all clones of a `Dcs`.
     #[must_use = "nothing is followed unless the future is run"]
-    pub fn follow(&self) -> (impl Future<Output = ()> + Send + 'static, watch::Receiver<Seen>) {
+    pub fn follow(&self) -> (impl Future<Output = ()> + Send + 'static, watch::Receiver<WatchedView>) {
         let receiver = self.seen().subscribe();
         let dcs = self.clone();
         (async move { dcs.follow_on().await }, receiver)
     }
 
     async fn follow_on(&self) {
-        let mut pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(1));
-        let mut fold: Option<Fold> = None;
+        let mut pauses = RetryDelays::new(Duration::from_millis(50), Duration::from_secs(1));
+        let mut fold: Option<ViewBuilder> = None;
         let mut said = None;
         loop {
             let sent = Moment::now();
             let failed = match fold.take() {
-                None => match self.backend().load(&self.keys().prefix(), Patience::within(OPENING)).await {
+                None => match self.backend().load(&self.keys().prefix(), Timeouts::within(OPENING)).await {
                     Ok(snapshot) => {
-                        let listed = Fold::new(snapshot);
+                        let listed = ViewBuilder::new(snapshot);
                         self.publish(&listed, sent);
                         fold = Some(listed);
                         continue;
@@ -151,11 +151,11 @@ impl Dcs {
 
     /// Opens the watch and applies its events until an error occurs. If the watch breaks, it is
     /// opened once more before the store counts as lost.
-    async fn watch_on(&self, fold: &mut Fold, pauses: &mut Pauses) -> StoreError {
+    async fn watch_on(&self, fold: &mut ViewBuilder, pauses: &mut RetryDelays) -> StoreError {
         loop {
             let sent = Moment::now();
             let from = Revision(fold.revision + 1);
-            let opened = self.backend().watch(&self.keys().prefix(), from, Patience::within(OPENING)).await;
+            let opened = self.backend().watch(&self.keys().prefix(), from, Timeouts::within(OPENING)).await;
             let mut watch = match opened {
                 Ok(watch) => watch,
                 Err(error) => return error,
@@ -187,7 +187,7 @@ impl Dcs {
         }
     }
 
-    fn publish(&self, fold: &Fold, reached: Moment) {
+    fn publish(&self, fold: &ViewBuilder, reached: Moment) {
         let view = json::view(self.keys(), fold.records.values(), Revision(fold.revision));
         self.seen().send_if_modified(|seen| {
             let same = |old: &Arc<ClusterView>| {
@@ -232,27 +232,30 @@ mod tests {
         Record { key: key.to_owned(), value: modified.to_string(), created: 1, modified, lease: 0 }
     }
 
-    fn fold() -> Fold {
-        Fold::new(Snapshot { records: vec![record("a", 5)], revision: Revision(10) })
+    fn fold() -> ViewBuilder {
+        ViewBuilder::new(StoreSnapshot { records: vec![record("a", 5)], revision: Revision(10) })
     }
 
-    fn put(key: &str, modified: i64) -> Event {
-        Event::Put(record(key, modified))
+    fn put(key: &str, modified: i64) -> WatchEvent {
+        WatchEvent::Put(record(key, modified))
     }
 
-    fn gone(key: &str, modified: i64) -> Event {
-        Event::Delete { key: key.to_owned(), modified }
+    fn gone(key: &str, modified: i64) -> WatchEvent {
+        WatchEvent::Delete { key: key.to_owned(), modified }
     }
 
     #[test]
     fn old_and_repeated_events_change_nothing() {
         // F76
         let mut fold = fold();
-        assert_eq!(fold.fold(Batch { events: vec![put("a", 5), put("b", 9), gone("a", 10)] }), Ok(false));
-        assert_eq!(fold.fold(Batch { events: vec![put("a", 11), put("b", 11)] }), Ok(true));
-        assert_eq!(fold.fold(Batch { events: vec![put("a", 11)] }), Ok(false));
-        assert_eq!(fold.fold(Batch { events: vec![gone("a", 12)] }), Ok(true));
-        assert_eq!(fold.fold(Batch { events: vec![put("a", 11)] }), Ok(false));
+        assert_eq!(
+            fold.fold(WatchBatch { events: vec![put("a", 5), put("b", 9), gone("a", 10)] }),
+            Ok(false)
+        );
+        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11), put("b", 11)] }), Ok(true));
+        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
+        assert_eq!(fold.fold(WatchBatch { events: vec![gone("a", 12)] }), Ok(true));
+        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
         assert_eq!(fold.records.keys().collect::<Vec<_>>(), ["b"]);
     }
 
@@ -260,8 +263,8 @@ mod tests {
     fn events_out_of_order_raise_a_doubt() {
         // F76
         let mut fold = fold();
-        assert_eq!(fold.fold(Batch { events: vec![put("a", 13)] }), Ok(true));
-        assert!(matches!(fold.fold(Batch { events: vec![put("b", 12)] }), Err(StoreError::Gap(_))));
+        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 13)] }), Ok(true));
+        assert!(matches!(fold.fold(WatchBatch { events: vec![put("b", 12)] }), Err(StoreError::Gap(_))));
     }
 
     proptest! {

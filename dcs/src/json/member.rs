@@ -11,7 +11,7 @@ use crate::{Lsn, Timeline};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
 #[derive(Serialize)]
-struct Written<'a> {
+struct MemberJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     conn_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,7 +31,7 @@ struct Written<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pending_restart: Option<bool>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pending_restart_reason: BTreeMap<&'a str, Change<'a>>,
+    pending_restart_reason: BTreeMap<&'a str, PendingChangeJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     xlog_location: Option<Lsn>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,7 @@ struct Written<'a> {
 }
 
 #[derive(Serialize)]
-struct Change<'a> {
+struct PendingChangeJson<'a> {
     old_value: &'a str,
     new_value: &'a str,
 }
@@ -61,7 +61,7 @@ struct Change<'a> {
 /// Returns the JSON of a member record, without the lease.
 pub(crate) fn member_text(member: &Member) -> String {
     let pending = member.pending_restart_flag || !member.pending_restart.is_empty();
-    let written = Written {
+    let written = MemberJson {
         conn_url: member.conn_url.as_deref(),
         api_url: member.api_url.as_deref(),
         state: &member.state,
@@ -75,7 +75,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         pending_restart_reason: member
             .pending_restart
             .iter()
-            .map(|(name, (old, new))| (name.as_str(), Change { old_value: old, new_value: new }))
+            .map(|(name, (old, new))| (name.as_str(), PendingChangeJson { old_value: old, new_value: new }))
             .collect(),
         xlog_location: member.xlog_location,
         replay_lsn: member.replay_lsn,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_published() {
+    fn pending_changes_are_published() {
         // P012–P016
         let captured = r#"{"conn_url":"c","api_url":"a","state":"running","role":"promoted","version":"4.1.5","proxy_url":"p","checkpoint_after_promote":false,"pending_restart":true,"pending_restart_reason":{"max_connections":{"old_value":"50","new_value":"60"}},"timeline":2,"scheduled_restart":{"schedule":"2026-11-20T09:04:00+00:00"},"pause":true}"#;
         let read = member(captured, 0);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_reads_as_nothing_known() {
+    fn an_invalid_record_reads_as_unknown() {
         for text in ["", "{", "[]", "3", "null", "\"x\"", r#"{"conn_url":5,"tags":[],"timeline":-1}"#] {
             assert_eq!(member(text, 0), Member::default(), "{text}");
         }

@@ -7,9 +7,10 @@ use serde_json::Value;
 
 use crate::json::member::member;
 use crate::json::{field, text, unwrapped, whole};
-use crate::keys::{Keys, Place};
+use crate::keys::{ClusterKeys, RecordKey};
 use crate::records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Revision, Status, SyncState, Versioned,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Revision, StatusRecord, SyncState,
+    Versioned,
 };
 use crate::store::Record;
 use crate::{Lsn, SystemId, Timeline};
@@ -22,7 +23,7 @@ fn claim(value: &str) -> Timeline {
 
 /// Builds the view of the cluster at `revision` from `records`. Unknown keys are ignored (P035).
 pub(crate) fn view<'a>(
-    keys: &Keys,
+    keys: &ClusterKeys,
     records: impl IntoIterator<Item = &'a Record>,
     revision: Revision,
 ) -> ClusterView {
@@ -33,33 +34,35 @@ pub(crate) fn view<'a>(
     for record in records {
         let value = record.value.as_str();
         match keys.place(&record.key) {
-            None | Some(Place::Turn | Place::Repositories) => {}
-            Some(Place::Bootstrap) => view.founder = NodeName::new(value).ok(),
-            Some(Place::Epoch) => view.epoch = Some(Epoch(record.modified)),
-            Some(Place::Claim) => (view.claim, view.claimed) = (claim(value), Revision(record.modified)),
-            Some(Place::Unprotected) => view.unprotected = Some(value.to_owned()),
-            Some(Place::Secret) => {
+            None | Some(RecordKey::Turn | RecordKey::Repositories) => {}
+            Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
+            Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
+            Some(RecordKey::Claim) => (view.claim, view.claimed) = (claim(value), Revision(record.modified)),
+            Some(RecordKey::Unprotected) => view.unprotected = Some(value.to_owned()),
+            Some(RecordKey::Secret) => {
                 view.secret = Some(Secret::new(value.to_owned())).filter(|_| !value.is_empty());
             }
-            Some(Place::Audit(name)) => {
+            Some(RecordKey::Audit(name)) => {
                 view.audits.insert(name, value.to_owned());
             }
-            Some(Place::Leader) => view.leader = Some(leader(record)),
-            Some(Place::Member(name)) => {
+            Some(RecordKey::Leader) => view.leader = Some(leader(record)),
+            Some(RecordKey::Member(name)) => {
                 view.members.insert(name, member(value, record.lease));
             }
-            Some(Place::Initialize) => view.initialize = initialize(value),
-            Some(Place::Config) => view.config = Some(versioned(config(value), record)),
-            Some(Place::Status) => {
+            Some(RecordKey::Initialize) => view.initialize = initialize(value),
+            Some(RecordKey::Config) => view.config = Some(versioned(config(value), record)),
+            Some(RecordKey::Status) => {
                 has_status = true;
                 view.status = status(value);
             }
-            Some(Place::OptimeLeader) => legacy_status = Some(status(value)),
-            Some(Place::History) => view.history = Some(history(value)),
-            Some(Place::Failover) => view.failover = failover(value).map(|asked| versioned(asked, record)),
-            Some(Place::Sync) => view.sync = Some(versioned(sync(value), record)),
-            Some(Place::Voters) => (view.voters, voters_at) = (voters(value), Revision(record.modified)),
-            Some(Place::Failsafe) => {
+            Some(RecordKey::OptimeLeader) => legacy_status = Some(status(value)),
+            Some(RecordKey::History) => view.history = Some(history(value)),
+            Some(RecordKey::Failover) => {
+                view.failover = failover(value).map(|asked| versioned(asked, record))
+            }
+            Some(RecordKey::Sync) => view.sync = Some(versioned(sync(value), record)),
+            Some(RecordKey::Voters) => (view.voters, voters_at) = (voters(value), Revision(record.modified)),
+            Some(RecordKey::Failsafe) => {
                 (view.failsafe, view.failsafe_at) = (failsafe(value), Revision(record.modified));
             }
         }
@@ -110,10 +113,10 @@ fn config(value: &str) -> Value {
     serde_json::from_str(value).unwrap_or(Value::Null)
 }
 
-fn status(value: &str) -> Status {
+fn status(value: &str) -> StatusRecord {
     let record: Value = serde_json::from_str(value).unwrap_or(Value::Null);
     if record.is_number() {
-        return Status { optime: whole(&record).map(Lsn), ..Status::default() };
+        return StatusRecord { optime: whole(&record).map(Lsn), ..StatusRecord::default() };
     }
     let slots = match field(&record, "slots").map(unwrapped) {
         Some(Value::Object(slots)) => {
@@ -125,7 +128,7 @@ fn status(value: &str) -> Status {
         Some(Value::Array(names)) => names.iter().filter_map(text).collect(),
         _ => BTreeSet::new(),
     };
-    Status {
+    StatusRecord {
         optime: field(&record, "optime").and_then(whole).map(Lsn),
         slots,
         retain_slots: names("retain_slots"),
@@ -210,8 +213,8 @@ mod tests {
     use super::*;
     use crate::json::{failover_text, failsafe_text, history_text, status_text, sync_text};
 
-    fn one(place: &Place, value: &str) -> ClusterView {
-        let keys = Keys::new("service", "batman");
+    fn one(place: &RecordKey, value: &str) -> ClusterView {
+        let keys = ClusterKeys::new("service", "batman");
         let record =
             Record { key: keys.path(place), value: value.to_owned(), created: 3, modified: 5, lease: 9 };
         view(&keys, [&record], Revision(8))
@@ -220,39 +223,39 @@ mod tests {
     #[test]
     fn captured_values_survive() {
         // P020, P025, P027, P032, P034: captured from Patroni 4.1.
-        let seen = one(&Place::Initialize, "7710145069470500063");
+        let seen = one(&RecordKey::Initialize, "7710145069470500063");
         assert_eq!(seen.initialize, Initialize::Done(SystemId(7_710_145_069_470_500_063)));
         let text = r#"{"optime":50331648,"slots":{"node1":50331648,"node2":50331640},"retain_slots":["node1","node2"]}"#;
-        assert_eq!(status_text(&one(&Place::Status, text).status), text);
+        assert_eq!(status_text(&one(&RecordKey::Status, text).status), text);
         let text = r#"[[1,50628640,"no recovery target specified","2026-11-20T07:04:18.485455+00:00","node2"],[2,83886352,"x"]]"#;
-        let seen = one(&Place::History, text);
+        let seen = one(&RecordKey::History, text);
         assert_eq!(seen.timeline(), Timeline(3));
         assert_eq!(history_text(&seen.history.unwrap()), text);
         let text = r#"{"leader":"node2","quorum":0,"sync_standby":"node1"}"#;
-        assert_eq!(sync_text(&one(&Place::Sync, text).sync.unwrap().value), text);
+        assert_eq!(sync_text(&one(&RecordKey::Sync, text).sync.unwrap().value), text);
         let text = r#"{"leader":"node2","quorum":0,"sync_standby":"node1","matriarch_whole":3}"#;
-        assert_eq!(sync_text(&one(&Place::Sync, text).sync.unwrap().value), text);
+        assert_eq!(sync_text(&one(&RecordKey::Sync, text).sync.unwrap().value), text);
         let text = r#"{"leader":"node2","quorum":0,"sync_standby":null}"#;
-        assert_eq!(sync_text(&one(&Place::Sync, text).sync.unwrap().value), text);
+        assert_eq!(sync_text(&one(&RecordKey::Sync, text).sync.unwrap().value), text);
         let text = r#"{"node1":"http://127.0.0.1:30081/patroni","node2":"http://127.0.0.1:30082/patroni"}"#;
-        assert_eq!(failsafe_text(&one(&Place::Failsafe, text).failsafe.unwrap()), text);
+        assert_eq!(failsafe_text(&one(&RecordKey::Failsafe, text).failsafe.unwrap()), text);
         let text = r#"{"leader":"node1","member":"node2","scheduled_at":"2026-11-20T09:04:00+00:00"}"#;
-        assert_eq!(failover_text(Some(&one(&Place::Failover, text).failover.unwrap().value)), text);
+        assert_eq!(failover_text(Some(&one(&RecordKey::Failover, text).failover.unwrap().value)), text);
     }
 
     /// A leader that runs Patroni writes only `failsafe`. Its rule then applies.
     #[test]
     fn voters_count_only_with_the_record_of_the_same_write() {
-        let keys = Keys::new("service", "batman");
-        let record = |place: &Place, value: &str, modified| Record {
+        let keys = ClusterKeys::new("service", "batman");
+        let record = |place: &RecordKey, value: &str, modified| Record {
             key: keys.path(place),
             value: value.to_owned(),
             created: 3,
             modified,
             lease: 0,
         };
-        let voters = record(&Place::Voters, r#"["n1","n2"]"#, 5);
-        let seen = |at| view(&keys, [&voters, &record(&Place::Failsafe, "{}", at)], Revision(8)).voters;
+        let voters = record(&RecordKey::Voters, r#"["n1","n2"]"#, 5);
+        let seen = |at| view(&keys, [&voters, &record(&RecordKey::Failsafe, "{}", at)], Revision(8)).voters;
         assert_eq!(seen(5), ["n1", "n2"].map(|name| NodeName::new(name).unwrap()).into());
         assert_eq!(seen(6), BTreeSet::new());
     }
@@ -260,10 +263,10 @@ mod tests {
     #[test]
     fn legacy_status_is_read() {
         // P026, P048
-        assert_eq!(one(&Place::Status, "123").status.optime, Some(Lsn(123)));
-        assert_eq!(one(&Place::OptimeLeader, "123").status.optime, Some(Lsn(123)));
+        assert_eq!(one(&RecordKey::Status, "123").status.optime, Some(Lsn(123)));
+        assert_eq!(one(&RecordKey::OptimeLeader, "123").status.optime, Some(Lsn(123)));
         let wrapped = r#"{"optime":5,"slots":"{\"a\":7}","retain_slots":"[\"a\"]"}"#;
-        let status = one(&Place::Status, wrapped).status;
+        let status = one(&RecordKey::Status, wrapped).status;
         assert_eq!(status.slots.get("a"), Some(&Lsn(7)));
         assert!(status.retain_slots.contains("a"));
     }
@@ -271,12 +274,12 @@ mod tests {
     #[test]
     fn colon_failover_is_read() {
         // P031, P030
-        let asked = one(&Place::Failover, "node1:node2").failover.unwrap();
+        let asked = one(&RecordKey::Failover, "node1:node2").failover.unwrap();
         assert_eq!(asked.value.leader.as_deref(), Some("node1"));
         assert_eq!(asked.value.candidate.as_deref(), Some("node2"));
         assert_eq!(asked.revision, Revision(5));
         for nothing in ["{}", "", "[]", ":", "null"] {
-            assert_eq!(one(&Place::Failover, nothing).failover, None, "{nothing}");
+            assert_eq!(one(&RecordKey::Failover, nothing).failover, None, "{nothing}");
         }
         assert_eq!(failover_text(None), "{}");
     }
@@ -284,23 +287,23 @@ mod tests {
     #[test]
     fn damage_is_seen_and_survived() {
         // P021, P024, F79, F90
-        assert_eq!(one(&Place::Initialize, "x").initialize, Initialize::Invalid);
-        assert_eq!(one(&Place::Initialize, "123").initialize, Initialize::Invalid);
-        assert_eq!(one(&Place::Initialize, "").initialize, Initialize::Running);
-        assert_eq!(one(&Place::Config, "[]").config.unwrap().value, json!([]));
-        assert_eq!(one(&Place::Config, "{").config.unwrap().value, Value::Null);
+        assert_eq!(one(&RecordKey::Initialize, "x").initialize, Initialize::Invalid);
+        assert_eq!(one(&RecordKey::Initialize, "123").initialize, Initialize::Invalid);
+        assert_eq!(one(&RecordKey::Initialize, "").initialize, Initialize::Running);
+        assert_eq!(one(&RecordKey::Config, "[]").config.unwrap().value, json!([]));
+        assert_eq!(one(&RecordKey::Config, "{").config.unwrap().value, Value::Null);
         for garbage in ["", "a/b", "n1\n", &"x".repeat(5000)] {
-            let leader = one(&Place::Leader, garbage).leader.unwrap();
+            let leader = one(&RecordKey::Leader, garbage).leader.unwrap();
             assert!(leader.name.as_str().starts_with("(unreadable)"), "{garbage}");
         }
-        assert_eq!(one(&Place::History, "{").history, Some(Vec::new()));
-        assert_eq!(one(&Place::Sync, "[]").sync.unwrap().value, SyncState::default());
+        assert_eq!(one(&RecordKey::History, "{").history, Some(Vec::new()));
+        assert_eq!(one(&RecordKey::Sync, "[]").sync.unwrap().value, SyncState::default());
     }
 
     #[test]
     fn the_leader_carries_its_revisions() {
         // P003
-        let leader = one(&Place::Leader, "node1").leader.unwrap();
+        let leader = one(&RecordKey::Leader, "node1").leader.unwrap();
         assert_eq!((leader.epoch, leader.revision, leader.lease), (Epoch(3), Revision(5), 9));
     }
 
@@ -309,8 +312,8 @@ mod tests {
         fn no_text_panics(text in "\\PC*|[\\[{\":,0-9a-z}\\]]*", which in 0..10usize) {
             let node = NodeName::new("n").unwrap();
             let places = [
-                Place::Leader, Place::Member(node), Place::Initialize, Place::Config, Place::Status,
-                Place::History, Place::Failover, Place::Sync, Place::Failsafe, Place::OptimeLeader,
+                RecordKey::Leader, RecordKey::Member(node), RecordKey::Initialize, RecordKey::Config, RecordKey::Status,
+                RecordKey::History, RecordKey::Failover, RecordKey::Sync, RecordKey::Failsafe, RecordKey::OptimeLeader,
             ];
             let seen = one(&places[which], &text);
             prop_assert_eq!(seen.revision, Revision(8));
@@ -318,14 +321,14 @@ mod tests {
 
         #[test]
         fn status_round_trips(optime in any::<Option<u64>>(), slots in proptest::collection::btree_map("[a-z_]{1,9}", any::<u64>(), 0..4)) {
-            let status = Status {
+            let status = StatusRecord {
                 optime: optime.map(Lsn),
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),
                 slots: slots.into_iter().map(|(name, lsn)| (name, Lsn(lsn))).collect(),
             };
-            prop_assert_eq!(one(&Place::Status, &status_text(&status)).status, status);
+            prop_assert_eq!(one(&RecordKey::Status, &status_text(&status)).status, status);
         }
     }
 }

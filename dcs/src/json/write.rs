@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Lsn;
-use crate::records::{Failover, HistoryRow, Status, SyncState};
+use crate::records::{Failover, HistoryRow, StatusRecord, SyncState};
 
 /// Returns compact JSON. Our records can always be converted; `{}` is only a safe fallback.
 pub(super) fn compact(value: &impl Serialize) -> String {
@@ -15,9 +15,9 @@ pub(super) fn compact(value: &impl Serialize) -> String {
 }
 
 /// Returns the JSON of `status`. Unknown and empty fields are left out.
-pub(crate) fn status_text(status: &Status) -> String {
+pub(crate) fn status_text(status: &StatusRecord) -> String {
     #[derive(Serialize)]
-    struct Written<'a> {
+    struct StatusJson<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]
         optime: Option<Lsn>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -30,7 +30,7 @@ pub(crate) fn status_text(status: &Status) -> String {
         #[serde(skip_serializing_if = "BTreeSet::is_empty")]
         matriarch_lost_slots: &'a BTreeSet<String>,
     }
-    compact(&Written {
+    compact(&StatusJson {
         optime: status.optime,
         slots: &status.slots,
         retain_slots: status.retain_slots.iter().map(String::as_str).collect(),
@@ -57,7 +57,7 @@ pub(crate) fn history_text(rows: &[HistoryRow]) -> String {
 /// Returns the JSON of `failover`; `{}` if nothing is requested.
 pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
     #[derive(Serialize)]
-    struct Written<'a> {
+    struct FailoverJson<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]
         leader: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -68,7 +68,7 @@ pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
         #[serde(skip_serializing_if = "Option::is_none")]
         matriarch_reason: Option<&'a str>,
     }
-    compact(&Written {
+    compact(&FailoverJson {
         leader: failover.and_then(|asked| asked.leader.as_deref()),
         member: failover.and_then(|asked| asked.candidate.as_deref()),
         scheduled_at: failover.and_then(|asked| asked.scheduled_at.as_deref()),
@@ -79,7 +79,7 @@ pub(crate) fn failover_text(failover: Option<&Failover>) -> String {
 /// Returns the JSON of `sync`: standbys as a sorted list with commas, or null.
 pub(crate) fn sync_text(sync: &SyncState) -> String {
     #[derive(Serialize)]
-    struct Written<'a> {
+    struct SyncJson<'a> {
         leader: Option<&'a str>,
         quorum: u32,
         sync_standby: Option<String>,
@@ -88,7 +88,7 @@ pub(crate) fn sync_text(sync: &SyncState) -> String {
         matriarch_whole: Option<u32>,
     }
     let standbys = sync.standbys.iter().map(String::as_str).collect::<Vec<_>>().join(",");
-    compact(&Written {
+    compact(&SyncJson {
         leader: sync.leader.as_deref(),
         quorum: sync.quorum,
         sync_standby: (!standbys.is_empty()).then_some(standbys),

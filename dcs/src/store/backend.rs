@@ -4,27 +4,27 @@
 use std::time::Duration;
 
 use crate::Revision;
-use crate::store::etcd::{Etcd, EtcdWatch};
-use crate::store::faulty::{Faults, Faulty, WatchFault};
+use crate::store::etcd::{EtcdStore, EtcdWatch};
+use crate::store::faulty::{FaultQueue, FaultyStore, WatchFault};
 use crate::store::memory::{MemoryStore, MemoryWatch};
-use crate::store::raft::{Raft, RaftWatch};
-use crate::store::{Batch, Committed, Grant, Patience, Snapshot, Store, StoreError, Txn};
+use crate::store::raft::{RaftStore, RaftWatch};
+use crate::store::{Committed, LeaseGrant, Store, StoreError, StoreSnapshot, Timeouts, Txn, WatchBatch};
 
 /// The backend of one [`Dcs`](crate::Dcs).
 pub(crate) enum Backend {
-    Etcd(Etcd),
+    Etcd(EtcdStore),
     Memory(MemoryStore),
-    Raft(Raft),
-    FaultyEtcd(Faulty<Etcd>),
-    FaultyMemory(Faulty<MemoryStore>),
-    FaultyRaft(Faulty<Raft>),
+    Raft(RaftStore),
+    FaultyEtcd(FaultyStore<EtcdStore>),
+    FaultyMemory(FaultyStore<MemoryStore>),
+    FaultyRaft(FaultyStore<RaftStore>),
 }
 
 impl Backend {
     /// Returns the built-in Raft store, or an error if another store is used.
-    pub fn raft(&self) -> Result<&Raft, StoreError> {
+    pub fn raft(&self) -> Result<&RaftStore, StoreError> {
         match self {
-            Self::Raft(raft) | Self::FaultyRaft(Faulty { store: raft, .. }) => Ok(raft),
+            Self::Raft(raft) | Self::FaultyRaft(FaultyStore { store: raft, .. }) => Ok(raft),
             Self::Etcd(_) | Self::FaultyEtcd(_) => {
                 Err(StoreError::Refused("etcd's members are managed with etcdctl member".to_owned()))
             }
@@ -37,7 +37,7 @@ impl Backend {
 
 /// Requests over the network are boxed, because their futures are large.
 impl Store for Backend {
-    async fn load(&self, prefix: &str, patience: Patience) -> Result<Snapshot, StoreError> {
+    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.load(prefix, patience)).await,
             Self::Memory(store) => store.load(prefix, patience).await,
@@ -48,7 +48,7 @@ impl Store for Backend {
         }
     }
 
-    async fn commit(&self, txn: &Txn, patience: Patience) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.commit(txn, patience)).await,
             Self::Memory(store) => store.commit(txn, patience).await,
@@ -59,7 +59,7 @@ impl Store for Backend {
         }
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Patience) -> Result<Grant, StoreError> {
+    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.open_lease(ttl, patience)).await,
             Self::Memory(store) => store.open_lease(ttl, patience).await,
@@ -70,7 +70,7 @@ impl Store for Backend {
         }
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
+    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.keep_lease(lease, patience)).await,
             Self::Memory(store) => store.keep_lease(lease, patience).await,
@@ -81,7 +81,7 @@ impl Store for Backend {
         }
     }
 
-    async fn close_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.close_lease(lease, patience)).await,
             Self::Memory(store) => store.close_lease(lease, patience).await,
@@ -92,7 +92,12 @@ impl Store for Backend {
         }
     }
 
-    async fn watch(&self, prefix: &str, from: Revision, patience: Patience) -> Result<Watch, StoreError> {
+    async fn watch(
+        &self,
+        prefix: &str,
+        from: Revision,
+        patience: Timeouts,
+    ) -> Result<BackendWatch, StoreError> {
         match self {
             Self::Etcd(store) => Box::pin(store.watch(prefix, from, patience)).await,
             Self::Memory(store) => store.watch(prefix, from, patience).await,
@@ -105,39 +110,39 @@ impl Store for Backend {
 }
 
 /// An open watch of any backend.
-pub(crate) struct Watch {
-    source: Source,
-    faults: Option<Faults>,
-    again: Option<Batch>,
+pub(crate) struct BackendWatch {
+    source: WatchSource,
+    faults: Option<FaultQueue>,
+    again: Option<WatchBatch>,
 }
 
-enum Source {
+enum WatchSource {
     Etcd(Box<EtcdWatch>),
     Memory(MemoryWatch),
     Raft(RaftWatch),
 }
 
-impl From<EtcdWatch> for Watch {
+impl From<EtcdWatch> for BackendWatch {
     fn from(watch: EtcdWatch) -> Self {
-        Self { source: Source::Etcd(Box::new(watch)), faults: None, again: None }
+        Self { source: WatchSource::Etcd(Box::new(watch)), faults: None, again: None }
     }
 }
 
-impl From<RaftWatch> for Watch {
+impl From<RaftWatch> for BackendWatch {
     fn from(watch: RaftWatch) -> Self {
-        Self { source: Source::Raft(watch), faults: None, again: None }
+        Self { source: WatchSource::Raft(watch), faults: None, again: None }
     }
 }
 
-impl From<MemoryWatch> for Watch {
+impl From<MemoryWatch> for BackendWatch {
     fn from(watch: MemoryWatch) -> Self {
-        Self { source: Source::Memory(watch), faults: None, again: None }
+        Self { source: WatchSource::Memory(watch), faults: None, again: None }
     }
 }
 
-impl Watch {
+impl BackendWatch {
     /// Adds the faults of a test to the watch.
-    pub fn disturbed(self, faults: Faults) -> Self {
+    pub fn disturbed(self, faults: FaultQueue) -> Self {
         Self { faults: Some(faults), ..self }
     }
 
@@ -146,16 +151,16 @@ impl Watch {
     /// # Errors
     /// [`StoreError::Gap`] if all records must be read again. After any other error, open a new
     /// watch. The old watch cannot be used after an error.
-    pub async fn next(&mut self) -> Result<Batch, StoreError> {
+    pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         if let Some(batch) = self.again.take() {
             return Ok(batch);
         }
         let batch = match &mut self.source {
-            Source::Etcd(watch) => watch.next().await?,
-            Source::Memory(watch) => watch.next().await?,
-            Source::Raft(watch) => watch.next().await?,
+            WatchSource::Etcd(watch) => watch.next().await?,
+            WatchSource::Memory(watch) => watch.next().await?,
+            WatchSource::Raft(watch) => watch.next().await?,
         };
-        match self.faults.as_ref().and_then(Faults::on_watch) {
+        match self.faults.as_ref().and_then(FaultQueue::on_watch) {
             None => Ok(batch),
             Some(WatchFault::Repeat) => {
                 self.again = Some(batch.clone());

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::Revision;
-use crate::store::backend::Watch;
-use crate::store::{Committed, Grant, Patience, Snapshot, Store, StoreError, Txn};
+use crate::store::backend::BackendWatch;
+use crate::store::{Committed, LeaseGrant, Store, StoreError, StoreSnapshot, Timeouts, Txn};
 
 /// A fault of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum RequestFault {
     /// The store refuses the request. It is not executed.
     Refuse,
     /// The request is lost. It is not executed, but the caller cannot know that.
@@ -37,7 +37,7 @@ pub enum WatchFault {
 
 /// The requests that can have a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
+pub enum RequestKind {
     /// Reading all records.
     Load,
     /// A transaction that writes.
@@ -52,17 +52,17 @@ pub enum On {
 
 /// The faults that have not occurred yet. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Faults(Arc<Mutex<Planted>>);
+pub struct FaultQueue(Arc<Mutex<QueuedFaults>>);
 
 #[derive(Debug, Default)]
-struct Planted {
-    requests: Vec<(On, Fault)>,
+struct QueuedFaults {
+    requests: Vec<(RequestKind, RequestFault)>,
     watches: VecDeque<WatchFault>,
 }
 
-impl Faults {
+impl FaultQueue {
     /// Adds a fault for the next request of this type.
-    pub fn plant(&self, on: On, fault: Fault) {
+    pub fn plant(&self, on: RequestKind, fault: RequestFault) {
         self.planted().requests.push((on, fault));
     }
 
@@ -82,66 +82,71 @@ impl Faults {
         self.planted().watches.pop_front()
     }
 
-    fn on(&self, on: On) -> Option<Fault> {
+    fn on(&self, on: RequestKind) -> Option<RequestFault> {
         let mut planted = self.planted();
         let first = planted.requests.iter().position(|(wanted, _)| *wanted == on)?;
         Some(planted.requests.remove(first).1)
     }
 
-    fn planted(&self) -> MutexGuard<'_, Planted> {
+    fn planted(&self) -> MutexGuard<'_, QueuedFaults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A store with injected faults.
-pub(crate) struct Faulty<S> {
+pub(crate) struct FaultyStore<S> {
     pub store: S,
-    pub faults: Faults,
+    pub faults: FaultQueue,
 }
 
-impl<S: Store> Faulty<S> {
+impl<S: Store> FaultyStore<S> {
     async fn disturbed<T>(
         &self,
-        on: On,
+        on: RequestKind,
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         match self.faults.on(on) {
             None => request.await,
-            Some(Fault::Refuse) => Err(StoreError::Refused("a planted fault".to_owned())),
-            Some(Fault::LoseRequest) => Err(StoreError::Unknown("a planted fault".to_owned())),
-            Some(Fault::LoseReply) => {
+            Some(RequestFault::Refuse) => Err(StoreError::Refused("a planted fault".to_owned())),
+            Some(RequestFault::LoseRequest) => Err(StoreError::Unknown("a planted fault".to_owned())),
+            Some(RequestFault::LoseReply) => {
                 request.await?;
                 Err(StoreError::Unknown("a planted fault".to_owned()))
             }
-            Some(Fault::Unreachable) => Err(StoreError::Unreachable("a planted fault".to_owned())),
-            Some(Fault::Full) => Err(StoreError::NoSpace),
+            Some(RequestFault::Unreachable) => Err(StoreError::Unreachable("a planted fault".to_owned())),
+            Some(RequestFault::Full) => Err(StoreError::NoSpace),
         }
     }
 }
 
-impl<S: Store> Store for Faulty<S> {
-    async fn load(&self, prefix: &str, patience: Patience) -> Result<Snapshot, StoreError> {
-        self.disturbed(On::Load, self.store.load(prefix, patience)).await
+impl<S: Store> Store for FaultyStore<S> {
+    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
+        self.disturbed(RequestKind::Load, self.store.load(prefix, patience)).await
     }
 
-    async fn commit(&self, txn: &Txn, patience: Patience) -> Result<Committed, StoreError> {
-        let on = if txn.then.is_empty() { On::Prove } else { On::Write };
+    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+        let on = if txn.then.is_empty() { RequestKind::Prove } else { RequestKind::Write };
         self.disturbed(on, self.store.commit(txn, patience)).await
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Patience) -> Result<Grant, StoreError> {
-        self.disturbed(On::Open, self.store.open_lease(ttl, patience)).await
+    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
+        self.disturbed(RequestKind::Open, self.store.open_lease(ttl, patience)).await
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
-        self.disturbed(On::Keep, self.store.keep_lease(lease, patience)).await
+    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
+        self.disturbed(RequestKind::Keep, self.store.keep_lease(lease, patience)).await
     }
 
-    async fn close_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         self.store.close_lease(lease, patience).await
     }
 
-    async fn watch(&self, prefix: &str, from: Revision, patience: Patience) -> Result<Watch, StoreError> {
+    async fn watch(
+        &self,
+        prefix: &str,
+        from: Revision,
+        patience: Timeouts,
+    ) -> Result<BackendWatch, StoreError> {
         Ok(self.store.watch(prefix, from, patience).await?.disturbed(self.faults.clone()))
     }
 }

@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::store::backend::Watch;
+use crate::store::backend::BackendWatch;
 use crate::store::{
-    Batch, Committed, Condition, Event, Grant, Patience, Record, Snapshot, Store, StoreError, Txn, Write,
+    Committed, Condition, LeaseGrant, Record, Store, StoreError, StoreSnapshot, Timeouts, Txn, WatchBatch,
+    WatchEvent, Write,
 };
 use crate::{Moment, Revision};
 
 /// A store in memory. Clones share its content.
 #[derive(Clone)]
 pub struct MemoryStore {
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<MemoryStoreState>>,
     changed: watch::Sender<()>,
 }
 
 /// A rule that the store breaks on purpose, to check that the tests find it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flaw {
+pub enum StoreFlaw {
     /// Conditions treat every key as absent.
     IgnoresAbsence,
     /// Conditions on revisions are always true.
@@ -37,20 +38,20 @@ pub enum Flaw {
     LosesEvents,
 }
 
-struct World {
-    flaw: Option<Flaw>,
+struct MemoryStoreState {
+    flaw: Option<StoreFlaw>,
     revision: i64,
     records: BTreeMap<String, Record>,
-    leases: BTreeMap<i64, Lease>,
+    leases: BTreeMap<i64, InMemoryLease>,
     last_lease: i64,
-    log: Vec<(i64, Event)>,
+    log: Vec<(i64, WatchEvent)>,
     /// Events up to this revision were deleted.
     compacted: i64,
     /// Number of times that all open watches were cancelled.
     cuts: u64,
 }
 
-struct Lease {
+struct InMemoryLease {
     ttl: Duration,
     ends: Moment,
 }
@@ -65,7 +66,7 @@ impl MemoryStore {
     /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
-        let world = World {
+        let world = MemoryStoreState {
             flaw: None,
             revision: 1,
             records: BTreeMap::new(),
@@ -80,7 +81,7 @@ impl MemoryStore {
 
     /// Creates an empty store that breaks a rule.
     #[must_use]
-    pub fn with_flaw(flaw: Flaw) -> Self {
+    pub fn with_flaw(flaw: StoreFlaw) -> Self {
         let memory = Self::new();
         memory.world().flaw = Some(flaw);
         memory
@@ -122,9 +123,9 @@ impl MemoryStore {
     }
 
     /// Locks the content and removes expired leases.
-    fn world(&self) -> MutexGuard<'_, World> {
+    fn world(&self) -> MutexGuard<'_, MemoryStoreState> {
         let mut world = self.world.lock().unwrap_or_else(PoisonError::into_inner);
-        if world.flaw == Some(Flaw::KeepsExpired) {
+        if world.flaw == Some(StoreFlaw::KeepsExpired) {
             return world;
         }
         let now = Moment::now();
@@ -140,7 +141,7 @@ impl MemoryStore {
     }
 }
 
-impl World {
+impl MemoryStoreState {
     fn end_lease(&mut self, lease: i64) {
         if self.leases.remove(&lease).is_none() {
             return;
@@ -153,11 +154,13 @@ impl World {
     fn holds(&self, condition: &Condition) -> bool {
         let record = |key: &String| self.records.get(key);
         match condition {
-            Condition::Absent(_) if self.flaw == Some(Flaw::IgnoresAbsence) => true,
-            Condition::Created(..) | Condition::Modified(..) if self.flaw == Some(Flaw::IgnoresRevisions) => {
+            Condition::Absent(_) if self.flaw == Some(StoreFlaw::IgnoresAbsence) => true,
+            Condition::Created(..) | Condition::Modified(..)
+                if self.flaw == Some(StoreFlaw::IgnoresRevisions) =>
+            {
                 true
             }
-            Condition::Value(..) if self.flaw == Some(Flaw::IgnoresValues) => true,
+            Condition::Value(..) if self.flaw == Some(StoreFlaw::IgnoresValues) => true,
             Condition::Absent(key) => record(key).is_none(),
             Condition::Created(key, at) => record(key).map_or(0, |found| found.created) == *at,
             Condition::Modified(key, at) => record(key).map_or(0, |found| found.modified) == *at,
@@ -181,7 +184,7 @@ impl World {
                         lease: *lease,
                     };
                     self.records.insert(key.clone(), record.clone());
-                    self.happened(at, Event::Put(record));
+                    self.happened(at, WatchEvent::Put(record));
                 }
                 Write::Delete(key) => self.delete(at, key),
                 Write::DeleteAll(prefix) => {
@@ -197,26 +200,26 @@ impl World {
 
     fn delete(&mut self, at: i64, key: &str) {
         if self.records.remove(key).is_some() {
-            self.happened(at, Event::Delete { key: key.to_owned(), modified: at });
+            self.happened(at, WatchEvent::Delete { key: key.to_owned(), modified: at });
         }
     }
 
-    fn happened(&mut self, at: i64, event: Event) {
+    fn happened(&mut self, at: i64, event: WatchEvent) {
         self.revision = at;
-        if self.flaw != Some(Flaw::LosesEvents) {
+        if self.flaw != Some(StoreFlaw::LosesEvents) {
             self.log.push((at, event));
         }
     }
 }
 
 impl Store for MemoryStore {
-    async fn load(&self, prefix: &str, _: Patience) -> Result<Snapshot, StoreError> {
+    async fn load(&self, prefix: &str, _: Timeouts) -> Result<StoreSnapshot, StoreError> {
         let world = self.world();
         let records = world.records.values().filter(|record| record.key.starts_with(prefix));
-        Ok(Snapshot { records: records.cloned().collect(), revision: Revision(world.revision) })
+        Ok(StoreSnapshot { records: records.cloned().collect(), revision: Revision(world.revision) })
     }
 
-    async fn commit(&self, txn: &Txn, _: Patience) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, _: Timeouts) -> Result<Committed, StoreError> {
         let mut world = self.world();
         let held = txn.when.iter().all(|condition| world.holds(condition));
         if held {
@@ -234,18 +237,18 @@ impl Store for MemoryStore {
         Ok(Committed { held, revision: Revision(world.revision), record })
     }
 
-    async fn open_lease(&self, ttl: Duration, _: Patience) -> Result<Grant, StoreError> {
+    async fn open_lease(&self, ttl: Duration, _: Timeouts) -> Result<LeaseGrant, StoreError> {
         let mut world = self.world();
         world.last_lease += 1;
         let lease = world.last_lease;
-        world.leases.insert(lease, Lease { ttl, ends: Moment::now() + ttl });
+        world.leases.insert(lease, InMemoryLease { ttl, ends: Moment::now() + ttl });
         self.changed.send_replace(());
-        Ok(Grant { lease, ttl })
+        Ok(LeaseGrant { lease, ttl })
     }
 
-    async fn keep_lease(&self, lease: i64, _: Patience) -> Result<(), StoreError> {
+    async fn keep_lease(&self, lease: i64, _: Timeouts) -> Result<(), StoreError> {
         let mut world = self.world();
-        if world.flaw == Some(Flaw::RenewsAnything) && !world.leases.contains_key(&lease) {
+        if world.flaw == Some(StoreFlaw::RenewsAnything) && !world.leases.contains_key(&lease) {
             return Ok(());
         }
         let kept = world.leases.get_mut(&lease).ok_or(StoreError::LeaseGone)?;
@@ -253,12 +256,12 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    async fn close_lease(&self, lease: i64, _: Patience) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, _: Timeouts) -> Result<(), StoreError> {
         self.revoke(lease);
         Ok(())
     }
 
-    async fn watch(&self, prefix: &str, from: Revision, _: Patience) -> Result<Watch, StoreError> {
+    async fn watch(&self, prefix: &str, from: Revision, _: Timeouts) -> Result<BackendWatch, StoreError> {
         let changed = self.changed.subscribe();
         let cuts = self.world().cuts;
         let watch =
@@ -278,7 +281,7 @@ pub(crate) struct MemoryWatch {
 }
 
 impl MemoryWatch {
-    pub async fn next(&mut self) -> Result<Batch, StoreError> {
+    pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         loop {
             self.changed.mark_unchanged();
             let wait = match self.ready()? {
@@ -291,7 +294,7 @@ impl MemoryWatch {
     }
 
     /// Returns the new events, or how long to wait for the next lease to expire.
-    fn ready(&mut self) -> Result<Result<Batch, Duration>, StoreError> {
+    fn ready(&mut self) -> Result<Result<WatchBatch, Duration>, StoreError> {
         let world = self.memory.world();
         if world.cuts != self.cuts {
             return Err(StoreError::Unreachable("the watch was cancelled".to_owned()));
@@ -299,18 +302,18 @@ impl MemoryWatch {
         if self.from <= world.compacted && self.from <= world.revision {
             return Err(StoreError::Gap(format!("revision {} is compacted", self.from)));
         }
-        let ours = |event: &Event| match event {
-            Event::Put(record) => record.key.starts_with(&self.prefix),
-            Event::Delete { key, .. } => key.starts_with(&self.prefix),
+        let ours = |event: &WatchEvent| match event {
+            WatchEvent::Put(record) => record.key.starts_with(&self.prefix),
+            WatchEvent::Delete { key, .. } => key.starts_with(&self.prefix),
         };
         let new = world.log.iter().filter(|(at, event)| *at >= self.from && ours(event));
-        let events: Vec<Event> = new.map(|(_, event)| event.clone()).collect();
+        let events: Vec<WatchEvent> = new.map(|(_, event)| event.clone()).collect();
         if events.is_empty() {
             let now = Moment::now();
             let ends = world.leases.values().map(|lease| now.until(lease.ends)).min();
             return Ok(Err(ends.unwrap_or(Duration::from_secs(3600))));
         }
         self.from = world.revision + 1;
-        Ok(Ok(Batch { events }))
+        Ok(Ok(WatchBatch { events }))
     }
 }

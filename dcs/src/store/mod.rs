@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::Revision;
-use crate::store::backend::Watch;
+use crate::store::backend::BackendWatch;
 
 /// Why a request to the store failed. Only after [`StoreError::Unknown`] may it have been executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub(crate) struct Record {
 
 /// All records below a prefix at one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Snapshot {
+pub(crate) struct StoreSnapshot {
     pub records: Vec<Record>,
     pub revision: Revision,
 }
@@ -134,22 +134,22 @@ pub(crate) struct Committed {
 
 /// A new lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Grant {
+pub(crate) struct LeaseGrant {
     pub lease: i64,
     pub ttl: Duration,
 }
 
 /// The timeouts of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// The timeout for all attempts together.
     pub total: Duration,
     /// The timeout of one attempt. `None`: half of the remaining time, at most
-    /// [`Patience::ATTEMPT`].
+    /// [`Timeouts::ATTEMPT`].
     pub each: Option<Duration>,
 }
 
-impl Patience {
+impl Timeouts {
     /// Maximum time of one attempt if another server can be tried.
     pub const ATTEMPT: Duration = Duration::from_millis(1500);
 
@@ -166,34 +166,39 @@ impl Patience {
 
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Event {
+pub(crate) enum WatchEvent {
     Put(Record),
     Delete { key: String, modified: i64 },
 }
 
 /// Events in the order of their revisions. An empty batch means only that the store is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Batch {
-    pub events: Vec<Event>,
+pub(crate) struct WatchBatch {
+    pub events: Vec<WatchEvent>,
 }
 
 /// The interface of a store backend.
 pub(crate) trait Store {
     /// Reads all keys below `prefix` at one revision. The read is linearizable.
-    async fn load(&self, prefix: &str, patience: Patience) -> Result<Snapshot, StoreError>;
+    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError>;
 
     /// Runs a transaction. Returns [`StoreError::Unknown`] if it may have been executed.
-    async fn commit(&self, txn: &Txn, patience: Patience) -> Result<Committed, StoreError>;
+    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError>;
 
     /// Opens a lease of at least `ttl`.
-    async fn open_lease(&self, ttl: Duration, patience: Patience) -> Result<Grant, StoreError>;
+    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError>;
 
     /// Renews a lease. Returns [`StoreError::LeaseGone`] if it does not exist.
-    async fn keep_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError>;
+    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError>;
 
     /// Revokes a lease. All its keys are deleted.
-    async fn close_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError>;
+    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError>;
 
     /// Watches all keys below `prefix`, starting with revision `from`.
-    async fn watch(&self, prefix: &str, from: Revision, patience: Patience) -> Result<Watch, StoreError>;
+    async fn watch(
+        &self,
+        prefix: &str,
+        from: Revision,
+        patience: Timeouts,
+    ) -> Result<BackendWatch, StoreError>;
 }

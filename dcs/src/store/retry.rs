@@ -6,9 +6,9 @@ use backoff::ExponentialBackoff;
 use backoff::backoff::Backoff;
 
 /// Random pauses that become longer. They never end, so callers need their own deadline.
-pub(crate) struct Pauses(ExponentialBackoff);
+pub(crate) struct RetryDelays(ExponentialBackoff);
 
-impl Pauses {
+impl RetryDelays {
     /// Creates pauses that start at about `first` and double up to `longest`, each ±50 %.
     pub fn new(first: Duration, longest: Duration) -> Self {
         let mut pauses = ExponentialBackoff {
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_their_limit_and_start_again() {
-        let mut pauses = Pauses::new(Duration::from_millis(10), Duration::from_millis(80));
+        let mut pauses = RetryDelays::new(Duration::from_millis(10), Duration::from_millis(80));
         assert!(pauses.next() <= Duration::from_millis(16));
         for _ in 0..10 {
             pauses.next();

@@ -7,8 +7,8 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::Paragraph;
 
-use crate::cluster::members::{Entry, Place};
-use crate::commands::top::state::{Pane, Top};
+use crate::cluster::members::{ListedMember, LsnAndLag};
+use crate::commands::top::state::{Pane, TopState};
 use crate::output::time;
 
 /// If the state is older than this number of seconds, its age is shown.
@@ -31,14 +31,14 @@ const KEYS: [(&str, &str); 8] = [
 
 /// The meaning of a text, which selects its style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mood {
+enum TextStyle {
     Good,
     Warning,
     Bad,
 }
 
 /// Draws the view into `frame`.
-pub fn draw(top: &mut Top, frame: &mut Frame, now: Moment) {
+pub fn draw(top: &mut TopState, frame: &mut Frame, now: Moment) {
     let width = usize::from(frame.area().width);
     let head = wrapped(head(top, now), width);
     let height = u16::try_from(head.len()).unwrap_or(u16::MAX).saturating_add(1);
@@ -88,13 +88,14 @@ fn wrapped(lines: Vec<Line<'static>>, width: usize) -> Vec<Line<'static>> {
     all
 }
 
-fn style(top: &Top, mood: Mood) -> Style {
-    let color = match mood {
-        Mood::Good => Color::Green,
-        Mood::Warning => Color::Yellow,
-        Mood::Bad => Color::Red,
+fn style(top: &TopState, text_style: TextStyle) -> Style {
+    let color = match text_style {
+        TextStyle::Good => Color::Green,
+        TextStyle::Warning => Color::Yellow,
+        TextStyle::Bad => Color::Red,
     };
-    let style = if mood == Mood::Good { Style::new() } else { Style::new().add_modifier(Modifier::BOLD) };
+    let style =
+        if text_style == TextStyle::Good { Style::new() } else { Style::new().add_modifier(Modifier::BOLD) };
     if top.color { style.fg(color) } else { style }
 }
 
@@ -103,37 +104,37 @@ fn title(text: impl Into<String>) -> Line<'static> {
 }
 
 /// The cluster's name, its state in one sentence, and what cannot be read.
-fn head(top: &Top, now: Moment) -> Vec<Line<'static>> {
+fn head(top: &TopState, now: Moment) -> Vec<Line<'static>> {
     let seconds = |since: Moment| i64::try_from(now.since(since).as_secs()).unwrap_or(i64::MAX);
     let mut lines = vec![title(format!("PostgreSQL cluster {}", top.cluster))];
     if let Some(read) = top.read {
-        let (mood, text) = summary(top);
-        lines.push(Line::styled(text, style(top, mood)));
+        let (text_style, text) = summary(top);
+        lines.push(Line::styled(text, style(top, text_style)));
         if top.failed.is_some() || seconds(read) >= OLD {
             let text = format!("What you see is {} old.", time::age(seconds(read)));
-            lines.push(Line::styled(text, style(top, Mood::Bad)));
+            lines.push(Line::styled(text, style(top, TextStyle::Bad)));
         }
     } else if top.failed.is_none() {
         lines.push(Line::from("Reading the cluster ..."));
     }
     let notes = top.failed.iter().chain(&top.picture.notes).cloned();
-    lines.extend(notes.map(|text| Line::styled(text, style(top, Mood::Warning))));
+    lines.extend(notes.map(|text| Line::styled(text, style(top, TextStyle::Warning))));
     if !top.message.is_empty() {
         lines.push(Line::from(top.message.clone()));
     }
     lines
 }
 
-fn summary(top: &Top) -> (Mood, String) {
+fn summary(top: &TopState) -> (TextStyle, String) {
     let Some(leader) = top.leader() else {
-        return (Mood::Bad, "There is no leader: the cluster takes no writes.".to_owned());
+        return (TextStyle::Bad, "There is no leader: the cluster takes no writes.".to_owned());
     };
     let name = &leader.name;
     if top.silent_since(leader).is_some() {
-        return (Mood::Bad, format!("{name} is the leader, but it does not answer."));
+        return (TextStyle::Bad, format!("{name} is the leader, but it does not answer."));
     }
     if !top.is_well(leader) {
-        return (Mood::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
+        return (TextStyle::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
     }
     let others = top.members().len().saturating_sub(1);
     let well = top.members().iter().filter(|member| !member.leads() && top.is_well(member)).count();
@@ -145,20 +146,21 @@ fn summary(top: &Top) -> (Mood, String) {
         0 => " There are no replicas.".to_owned(),
         _ => format!(" {well} of {others} replicas follow it."),
     };
-    if top.picture.roster.pause {
+    if top.picture.member_list.pause {
         text += " The cluster is paused: there is no automatic failover.";
     }
-    let mood = if well < others || top.picture.roster.pause { Mood::Warning } else { Mood::Good };
-    (mood, text)
+    let text_style =
+        if well < others || top.picture.member_list.pause { TextStyle::Warning } else { TextStyle::Good };
+    (text_style, text)
 }
 
-fn members(top: &Top, width: usize, now: Moment) -> Vec<Line<'static>> {
-    let rows: Vec<(Mood, Vec<String>)> = top
+fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
+    let rows: Vec<(TextStyle, Vec<String>)> = top
         .members()
         .iter()
         .map(|member| {
-            let mood = if top.is_well(member) { Mood::Good } else { Mood::Bad };
-            (mood, row(top, member, width, now))
+            let text_style = if top.is_well(member) { TextStyle::Good } else { TextStyle::Bad };
+            (text_style, row(top, member, width, now))
         })
         .collect();
     let names = if width < NARROW {
@@ -181,10 +183,10 @@ fn members(top: &Top, width: usize, now: Moment) -> Vec<Line<'static>> {
         text.trim_end().chars().take(width.saturating_sub(2)).collect()
     };
     let mut lines = vec![title(format!("  {}", line(&names)))];
-    for (member, (mood, row)) in top.members().iter().zip(&rows) {
+    for (member, (text_style, row)) in top.members().iter().zip(&rows) {
         let is_selected = top.selected().is_some_and(|selected| selected.name == member.name);
         let mark = Span::from(if is_selected { "> " } else { "  " });
-        let text = Span::styled(line(row), style(top, *mood));
+        let text = Span::styled(line(row), style(top, *text_style));
         let both = Line::from(vec![mark, text]);
         lines.push(if member.leads() { both.style(Modifier::BOLD) } else { both });
     }
@@ -205,7 +207,7 @@ fn members(top: &Top, width: usize, now: Moment) -> Vec<Line<'static>> {
     lines
 }
 
-fn row(top: &Top, member: &Entry, width: usize, now: Moment) -> Vec<String> {
+fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<String> {
     let state = match top.silent_since(member) {
         Some(since) => format!("silent {} s", now.since(since).as_secs()),
         None => member.state.clone(),
@@ -225,12 +227,12 @@ fn row(top: &Top, member: &Entry, width: usize, now: Moment) -> Vec<String> {
     cells
 }
 
-fn lag(member: &Entry) -> String {
+fn lag(member: &ListedMember) -> String {
     if member.leads() {
         return String::new();
     }
     let known = [&member.replay, &member.position, &member.receive];
-    let known = known.into_iter().flatten().find_map(|Place(place)| place.as_ref());
+    let known = known.into_iter().flatten().find_map(|LsnAndLag(place)| place.as_ref());
     match known {
         None => "unknown".to_owned(),
         Some((_, bytes @ ..1024)) => format!("{bytes} B"),
@@ -240,7 +242,7 @@ fn lag(member: &Entry) -> String {
     }
 }
 
-fn why(top: &Top) -> Vec<Line<'static>> {
+fn why(top: &TopState) -> Vec<Line<'static>> {
     let Some(member) = top.selected() else { return vec![Line::from("There are no members.")] };
     let mut lines = vec![title(format!("WHY {} DOES WHAT IT DOES", member.name))];
     match top.because(member) {
@@ -261,7 +263,7 @@ fn why(top: &Top) -> Vec<Line<'static>> {
     lines
 }
 
-fn events(top: &Top) -> Vec<Line<'static>> {
+fn events(top: &TopState) -> Vec<Line<'static>> {
     let mut lines = vec![title("LAST DECISIONS, NEWEST FIRST")];
     for (name, decision) in top.decisions() {
         lines.push(Line::from(format!("{} {name}: {}", time::local(&decision.at), decision.because)));
@@ -275,7 +277,7 @@ fn help() -> Vec<Line<'static>> {
     [title("KEYS")].into_iter().chain(keys).collect()
 }
 
-fn confirm(top: &Top, leader: &str, candidate: &str) -> Vec<Line<'static>> {
+fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<Line<'static>> {
     let mut lines = vec![
         title(format!("SWITCH OVER TO {candidate}?")),
         Line::from(format!("{candidate} becomes the primary. {leader} becomes a replica.")),
@@ -283,7 +285,7 @@ fn confirm(top: &Top, leader: &str, candidate: &str) -> Vec<Line<'static>> {
             "Clients cannot write for about a second, and their open transactions on {leader} end with an error."
         )),
     ];
-    let obstacle = top.picture.roster.member(candidate).and_then(|member| top.obstacle(member));
+    let obstacle = top.picture.member_list.member(candidate).and_then(|member| top.obstacle(member));
     if let Some(obstacle) = obstacle.filter(|text| !text.is_empty()) {
         lines.push(Line::from(format!("It will probably be refused, because of {candidate}: {obstacle}")));
     }

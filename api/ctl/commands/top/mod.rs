@@ -19,9 +19,9 @@ use ratatui::crossterm::event::{self, Event, KeyEventKind};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::cluster::Reach;
+use crate::cluster::ClusterAccess;
 use crate::commands::switchover;
-use crate::commands::top::state::{Top, Wanted};
+use crate::commands::top::state::{KeyAction, TopState};
 use crate::output::{prompt, report};
 
 /// Time between two questions to the cluster.
@@ -54,18 +54,18 @@ impl Drop for Screen {
 ///
 /// # Errors
 /// If there is no terminal, or it cannot be used.
-pub async fn top(reach: &Reach) -> anyhow::Result<()> {
+pub async fn top(access: &ClusterAccess) -> anyhow::Result<()> {
     if report::is_on() || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
         bail!("top needs a terminal: run it in one, or run matriarchctl list");
     }
     let (mut end, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let mut state = Top::new(reach.cluster(), !no_color);
+    let mut state = TopState::new(access.cluster(), !no_color);
     let mut screen = Screen::open()?;
     let mut events = events();
     let (tell, mut news) = mpsc::unbounded_channel();
     let reading = async {
-        let mut reader = read::Reader::new(reach);
+        let mut reader = read::TopReader::new(access);
         // The receiver lives as long as this loop.
         while tell.send(reader.read().await).is_ok() {
             tokio::time::sleep(PAUSE).await;
@@ -84,10 +84,10 @@ pub async fn top(reach: &Reach) -> anyhow::Result<()> {
                 // The terminal was closed.
                 None => return Ok(()),
                 Some(Event::Key(key)) if key.kind != KeyEventKind::Release => match state.press(key) {
-                    Wanted::Nothing => {}
-                    Wanted::Quit => return Ok(()),
-                    Wanted::Switchover { leader, candidate } => actions.push(async move {
-                        switchover::at_once(reach, &leader, &candidate).await
+                    KeyAction::Nothing => {}
+                    KeyAction::Quit => return Ok(()),
+                    KeyAction::Switchover { leader, candidate } => actions.push(async move {
+                        switchover::at_once(access, &leader, &candidate).await
                     }),
                 },
                 // The size has changed, so draw again.

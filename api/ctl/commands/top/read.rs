@@ -8,8 +8,8 @@ use futures::future::join_all;
 use http::Method;
 use serde_json::Value;
 
-use crate::cluster::Reach;
-use crate::cluster::members::{Entry, Roster};
+use crate::cluster::ClusterAccess;
+use crate::cluster::members::{ListedMember, MemberList};
 use crate::output::prompt;
 
 /// Timeout of a member. A dead member must not hold up the view.
@@ -21,9 +21,9 @@ const DECISIONS: usize = 50;
 
 /// The state of the cluster at one time.
 #[derive(Debug, Clone, Default)]
-pub struct Picture {
+pub struct TopSnapshot {
     /// The members.
-    pub roster: Roster,
+    pub member_list: MemberList,
     /// The answer of each member to `GET /why`. Members that did not answer are missing.
     pub answers: BTreeMap<String, Value>,
     /// The past promotions, oldest first. `None` if the store could not be read.
@@ -35,32 +35,32 @@ pub struct Picture {
 }
 
 /// Reads the cluster again and again.
-pub struct Reader<'a> {
-    reach: &'a Reach,
+pub struct TopReader<'a> {
+    access: &'a ClusterAccess,
     round: u32,
     approvals: Vec<String>,
     notes: Vec<String>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> TopReader<'a> {
     /// Creates it for one cluster.
-    pub fn new(reach: &'a Reach) -> Self {
-        Self { reach, round: 0, approvals: Vec::new(), notes: Vec::new() }
+    pub fn new(access: &'a ClusterAccess) -> Self {
+        Self { access, round: 0, approvals: Vec::new(), notes: Vec::new() }
     }
 
     /// Reads the cluster once.
     ///
     /// # Errors
     /// If neither the store nor a member answers.
-    pub async fn read(&mut self) -> anyhow::Result<Picture> {
-        let seen = self.reach.look().await?;
+    pub async fn read(&mut self) -> anyhow::Result<TopSnapshot> {
+        let seen = self.access.look().await?;
         let told = prompt::keep_notes(true);
         // A note is told once, and is valid until the store answers again.
         if seen.history().is_some() {
             self.notes.clear();
         }
         self.notes.extend(told);
-        let members = &seen.roster.members;
+        let members = &seen.member_list.members;
         let question = format!("why?last={DECISIONS}");
         let said = join_all(members.iter().map(|member| self.ask(member, &question))).await;
         let answers =
@@ -72,24 +72,24 @@ impl<'a> Reader<'a> {
             self.approvals = told.flat_map(waiting).collect();
         }
         self.round = self.round.wrapping_add(1);
-        Ok(Picture {
+        Ok(TopSnapshot {
             answers,
             history: seen.history().map(<[_]>::to_vec),
             approvals: self.approvals.clone(),
             notes: self.notes.clone(),
-            roster: seen.roster,
+            member_list: seen.member_list,
         })
     }
 
-    async fn ask(&self, member: &Entry, endpoint: &str) -> Option<Value> {
+    async fn ask(&self, member: &ListedMember, endpoint: &str) -> Option<Value> {
         let url = member.api_url.as_deref()?;
-        let answer = self.reach.rest().ask(url, Method::GET, endpoint, None, MEMBER).await.ok()?;
+        let answer = self.access.rest().ask(url, Method::GET, endpoint, None, MEMBER).await.ok()?;
         serde_json::from_str(&answer.body).ok()
     }
 }
 
 /// The requests of a member that wait for an approval.
-fn waiting((member, told): (&Entry, &Value)) -> Vec<String> {
+fn waiting((member, told): (&ListedMember, &Value)) -> Vec<String> {
     let requests = told.get("requests").and_then(Value::as_array);
     let requests = requests.into_iter().flatten().filter(|one| text(one, "state") == "waits");
     let line = |one: &Value| {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use api::recording::Entry as Decision;
+use api::recording::DecisionSummary;
 use dcs::{HistoryRow, Moment};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
-use crate::cluster::members::Entry;
-use crate::commands::top::read::{Picture, text};
+use crate::cluster::members::ListedMember;
+use crate::commands::top::read::{TopSnapshot, text};
 use crate::output::retrying;
 
 /// The text that is shown below the summary.
@@ -33,7 +33,7 @@ pub enum Pane {
 
 /// What a key asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum KeyAction {
     /// Only the view has changed.
     Nothing,
     /// Close the view.
@@ -49,7 +49,7 @@ pub enum Wanted {
 
 /// The state of the view.
 #[derive(Debug)]
-pub struct Top {
+pub struct TopState {
     /// The cluster's name.
     pub cluster: String,
     /// True if the terminal may show colours.
@@ -65,14 +65,14 @@ pub struct Top {
     /// When the cluster was read the last time.
     pub read: Option<Moment>,
     /// The last known state of the cluster.
-    pub picture: Picture,
+    pub picture: TopSnapshot,
     /// The past promotions, oldest first. They stay while the store cannot be read.
     pub history: Vec<HistoryRow>,
     heard: BTreeMap<String, Moment>,
     selected: String,
 }
 
-impl Top {
+impl TopState {
     /// Creates an empty view.
     #[must_use]
     pub fn new(cluster: &str, color: bool) -> Self {
@@ -84,7 +84,7 @@ impl Top {
             message: String::new(),
             failed: None,
             read: None,
-            picture: Picture::default(),
+            picture: TopSnapshot::default(),
             history: Vec::new(),
             heard: BTreeMap::new(),
             selected: String::new(),
@@ -92,7 +92,7 @@ impl Top {
     }
 
     /// Takes over a new state of the cluster. After an error, the last state stays.
-    pub fn update(&mut self, read: anyhow::Result<Picture>, now: Moment) {
+    pub fn update(&mut self, read: anyhow::Result<TopSnapshot>, now: Moment) {
         let mut picture = match read {
             Ok(picture) => picture,
             Err(error) => {
@@ -102,16 +102,16 @@ impl Top {
         };
         (self.failed, self.read) = (None, Some(now));
         // The store forgets a dead member after the ttl. A person must still see that it is missing.
-        let gone = self.members().iter().filter(|member| picture.roster.member(&member.name).is_none());
-        let gone = gone.map(|member| Entry {
+        let gone = self.members().iter().filter(|member| picture.member_list.member(&member.name).is_none());
+        let gone = gone.map(|member| ListedMember {
             name: member.name.clone(),
             role: "unknown".to_owned(),
-            ..Entry::default()
+            ..ListedMember::default()
         });
-        let gone: Vec<Entry> = gone.collect();
-        picture.roster.members.extend(gone);
-        picture.roster.members.sort_by(|a, b| a.name.cmp(&b.name));
-        for member in &picture.roster.members {
+        let gone: Vec<ListedMember> = gone.collect();
+        picture.member_list.members.extend(gone);
+        picture.member_list.members.sort_by(|a, b| a.name.cmp(&b.name));
+        for member in &picture.member_list.members {
             // A member that is seen for the first time has been silent since now.
             if picture.answers.contains_key(&member.name) || !self.heard.contains_key(&member.name) {
                 self.heard.insert(member.name.clone(), now);
@@ -130,27 +130,27 @@ impl Top {
     }
 
     /// Handles a key.
-    pub fn press(&mut self, key: KeyEvent) -> Wanted {
+    pub fn press(&mut self, key: KeyEvent) -> KeyAction {
         self.message.clear();
         let pane = std::mem::replace(&mut self.pane, Pane::Members);
         let code = match key.code {
-            KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Wanted::Quit,
+            KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return KeyAction::Quit,
             KeyCode::Char(letter) => KeyCode::Char(letter.to_ascii_lowercase()),
             other => other,
         };
         if let Pane::Confirm { leader, candidate } = pane {
             if code != KeyCode::Char('y') {
                 "Nothing was changed.".clone_into(&mut self.message);
-                return Wanted::Nothing;
+                return KeyAction::Nothing;
             }
             self.message = format!("{candidate} is becoming the leader ...");
-            return Wanted::Switchover { leader, candidate };
+            return KeyAction::Switchover { leader, candidate };
         }
         let open = |wanted: Pane| if pane == wanted { Pane::Members } else { wanted };
         let before = pane.clone();
         match code {
-            KeyCode::Char('q') => return Wanted::Quit,
-            KeyCode::Esc if pane == Pane::Members => return Wanted::Quit,
+            KeyCode::Char('q') => return KeyAction::Quit,
+            KeyCode::Esc if pane == Pane::Members => return KeyAction::Quit,
             KeyCode::Esc => {}
             KeyCode::Char('w') | KeyCode::Enter => self.pane = open(Pane::Why),
             KeyCode::Char('e' | 'l') => self.pane = open(Pane::Events),
@@ -167,7 +167,7 @@ impl Top {
         if self.pane != before {
             self.scroll = 0;
         }
-        Wanted::Nothing
+        KeyAction::Nothing
     }
 
     /// Selects a member, or scrolls.
@@ -208,39 +208,39 @@ impl Top {
 
     /// The members, sorted by name.
     #[must_use]
-    pub fn members(&self) -> &[Entry] {
-        &self.picture.roster.members
+    pub fn members(&self) -> &[ListedMember] {
+        &self.picture.member_list.members
     }
 
     /// The leader, according to the store.
     #[must_use]
-    pub fn leader(&self) -> Option<&Entry> {
-        self.picture.roster.leader()
+    pub fn leader(&self) -> Option<&ListedMember> {
+        self.picture.member_list.leader()
     }
 
     /// The selected member.
     #[must_use]
-    pub fn selected(&self) -> Option<&Entry> {
-        self.picture.roster.member(&self.selected)
+    pub fn selected(&self) -> Option<&ListedMember> {
+        self.picture.member_list.member(&self.selected)
     }
 
     /// Since when a member has not answered. `None` if it answers.
     #[must_use]
-    pub fn silent_since(&self, member: &Entry) -> Option<Moment> {
+    pub fn silent_since(&self, member: &ListedMember) -> Option<Moment> {
         let answers = self.picture.answers.contains_key(&member.name);
         (!answers).then(|| self.heard.get(&member.name).copied()).flatten()
     }
 
     /// True if the member answers, and its Postgres works.
     #[must_use]
-    pub fn is_well(&self, member: &Entry) -> bool {
+    pub fn is_well(&self, member: &ListedMember) -> bool {
         let works = matches!(member.state.as_str(), "running" | "streaming" | "in archive recovery");
         works && self.silent_since(member).is_none()
     }
 
     /// What keeps a member from leading: `Some("")` if there is nothing, `None` if it is not known.
     #[must_use]
-    pub fn obstacle(&self, member: &Entry) -> Option<&str> {
+    pub fn obstacle(&self, member: &ListedMember) -> Option<&str> {
         let told = |by: &str| self.picture.answers.get(by)?.get("obstacles")?.get(&member.name);
         // The leader knows the published data of all members. Problems of a host are known only to
         // its own member.
@@ -266,7 +266,7 @@ impl Top {
                 list.push(format!("{name} must be restarted to use its new settings"));
             }
         }
-        if let Some(planned) = &self.picture.roster.switchover {
+        if let Some(planned) = &self.picture.member_list.switchover {
             let from = planned.from.as_deref().unwrap_or("the leader");
             let to = planned.to.as_deref().unwrap_or("the best replica");
             list.push(format!("A switchover from {from} to {to} is planned for {}", planned.at));
@@ -277,20 +277,20 @@ impl Top {
 
     /// The last decisions of all members with their names, newest first.
     #[must_use]
-    pub fn decisions(&self) -> Vec<(&str, Decision)> {
-        let read = |said: &Value| -> Option<Vec<Decision>> {
+    pub fn decisions(&self) -> Vec<(&str, DecisionSummary)> {
+        let read = |said: &Value| -> Option<Vec<DecisionSummary>> {
             serde_json::from_value(said.get("history")?.clone()).ok()
         };
         let of = |(name, said)| read(said).unwrap_or_default().into_iter().map(move |one| (name, one));
         let answers = self.picture.answers.iter().map(|(name, said)| (name.as_str(), said));
-        let mut all: Vec<(&str, Decision)> = answers.flat_map(of).collect();
+        let mut all: Vec<(&str, DecisionSummary)> = answers.flat_map(of).collect();
         all.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at));
         all
     }
 
     /// The answer of a member to `GET /why`: the reason for its last decision, and its steps.
     #[must_use]
-    pub fn because(&self, member: &Entry) -> Option<(&str, Vec<&str>)> {
+    pub fn because(&self, member: &ListedMember) -> Option<(&str, Vec<&str>)> {
         let said = self.picture.answers.get(&member.name)?;
         let steps = said.get("steps").and_then(Value::as_array);
         Some((text(said, "because"), steps.into_iter().flatten().filter_map(Value::as_str).collect()))

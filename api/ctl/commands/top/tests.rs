@@ -9,12 +9,12 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::style::Color;
 use serde_json::{Value, json};
 
-use crate::cluster::members::Roster;
+use crate::cluster::members::MemberList;
 use crate::commands::top::draw::draw;
-use crate::commands::top::read::Picture;
-use crate::commands::top::state::{Pane, Top, Wanted};
+use crate::commands::top::read::TopSnapshot;
+use crate::commands::top::state::{KeyAction, Pane, TopState};
 
-fn picture() -> Picture {
+fn picture() -> TopSnapshot {
     let replica = |name: &str, lag: u64| json!({"name": name, "role": "replica", "state": "streaming", "timeline": 2, "replay_lsn": "0/5", "replay_lag": lag});
     let leader = json!({"name": "n1", "role": "leader", "state": "running", "timeline": 2});
     let members = json!({"members": [leader, replica("n2", 0), replica("n3", 5 << 20)]});
@@ -30,22 +30,22 @@ fn picture() -> Picture {
         timestamp: Some("2026-12-24T19:00:00+00:00".to_owned()),
         leader: Some("n1".to_owned()),
     };
-    Picture {
-        roster: Roster::from_json(&members),
+    TopSnapshot {
+        member_list: MemberList::from_json(&members),
         answers: ["n1", "n2", "n3"].map(|name| (name.to_owned(), why(name))).into(),
         history: Some(vec![row]),
-        ..Picture::default()
+        ..TopSnapshot::default()
     }
 }
 
-fn view(picture: Picture) -> Top {
-    let mut top = Top::new("demo", false);
+fn view(picture: TopSnapshot) -> TopState {
+    let mut top = TopState::new("demo", false);
     top.update(Ok(picture), Moment::default());
     top
 }
 
 /// The screen after `seconds`, without trailing spaces.
-fn screen(top: &mut Top, (width, height): (u16, u16), seconds: u64) -> String {
+fn screen(top: &mut TopState, (width, height): (u16, u16), seconds: u64) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     let now = Moment::default() + Duration::from_secs(seconds);
     terminal.draw(|frame| draw(top, frame, now)).unwrap();
@@ -54,7 +54,7 @@ fn screen(top: &mut Top, (width, height): (u16, u16), seconds: u64) -> String {
     lines.map(|line: String| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
-fn press(top: &mut Top, keys: &str) -> Wanted {
+fn press(top: &mut TopState, keys: &str) -> KeyAction {
     let press = |letter: char| top.press(KeyEvent::new(KeyCode::Char(letter), KeyModifiers::NONE));
     keys.chars().map(press).last().unwrap()
 }
@@ -102,7 +102,7 @@ fn a_silent_member_and_the_age_of_the_state_are_told() {
     assert!(shown.contains("NEEDS YOUR ATTENTION\n- n2 does not answer: start matriarch"), "{shown}");
 
     let mut forgotten = picture();
-    forgotten.roster.members.remove(1);
+    forgotten.member_list.members.remove(1);
     forgotten.answers.remove("n2");
     top.update(Ok(forgotten), Moment::default() + Duration::from_secs(7));
     let shown = screen(&mut top, (80, 24), 8);
@@ -120,24 +120,24 @@ fn a_leader_that_is_gone_is_told_first() {
     silent.answers.remove("n1");
     assert!(screen(&mut view(silent), (80, 24), 0).contains("n1 is the leader, but it does not answer."));
     let mut none = picture();
-    none.roster.members.remove(0);
+    none.member_list.members.remove(0);
     let mut top = view(none);
     assert!(screen(&mut top, (80, 24), 0).contains("There is no leader: the cluster takes no writes."));
-    assert_eq!(press(&mut top, "s"), Wanted::Nothing);
+    assert_eq!(press(&mut top, "s"), KeyAction::Nothing);
     assert!(top.message.contains("There is no leader"));
 }
 
 #[test]
 fn a_switchover_is_asked_for_and_explained() {
     let mut top = view(picture());
-    assert_eq!(press(&mut top, "s"), Wanted::Nothing);
+    assert_eq!(press(&mut top, "s"), KeyAction::Nothing);
     assert!(top.message.contains("Select the replica"), "the leader is selected first: {}", top.message);
     press(&mut top, "js");
     let shown = screen(&mut top, (80, 24), 0);
     assert!(shown.contains("n2 becomes the primary. n1 becomes a replica."), "{shown}");
-    assert_eq!(press(&mut top, "n"), Wanted::Nothing);
+    assert_eq!(press(&mut top, "n"), KeyAction::Nothing);
     assert_eq!((&top.pane, top.message.as_str()), (&Pane::Members, "Nothing was changed."));
-    let wanted = Wanted::Switchover { leader: "n1".to_owned(), candidate: "n2".to_owned() };
+    let wanted = KeyAction::Switchover { leader: "n1".to_owned(), candidate: "n2".to_owned() };
     assert_eq!(press(&mut top, "sy"), wanted);
 
     press(&mut top, "js");
@@ -159,11 +159,11 @@ fn keys_open_and_close_the_panes() {
     press(&mut top, "?");
     assert!(screen(&mut top, (80, 24), 0).contains("asks first"));
     let escape = || KeyEvent::new(KeyCode::Esc, KeyModifiers::NONE);
-    assert_eq!((top.press(escape()), &top.pane), (Wanted::Nothing, &Pane::Members));
-    assert_eq!(top.press(escape()), Wanted::Quit);
-    assert_eq!(press(&mut top, "q"), Wanted::Quit);
+    assert_eq!((top.press(escape()), &top.pane), (KeyAction::Nothing, &Pane::Members));
+    assert_eq!(top.press(escape()), KeyAction::Quit);
+    assert_eq!(press(&mut top, "q"), KeyAction::Quit);
     press(&mut top, "s");
-    assert_eq!(top.press(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), Wanted::Quit);
+    assert_eq!(top.press(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), KeyAction::Quit);
 }
 
 /// Names and texts from the cluster cannot control the terminal. Without colours, only bold and

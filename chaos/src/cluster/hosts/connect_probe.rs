@@ -18,7 +18,7 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// A connection test.
 #[derive(Debug)]
-pub struct Knock<'a> {
+pub struct ConnectProbe<'a> {
     /// The host that connects.
     pub from: Host,
     /// The address to connect to.

@@ -15,22 +15,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::hosts::{Cut, Host, Port};
-use crate::cluster::net::Net;
+use crate::cluster::net::Subnet;
 use crate::cluster::process;
 
 /// The relays of one cluster. They end when this is dropped.
 #[derive(Debug)]
-pub struct Links {
+pub struct Relays {
     cuts: watch::Sender<BTreeSet<Cut>>,
     _relays: JoinSet<()>,
 }
 
-impl Links {
+impl Relays {
     /// Starts a relay for every port of every host.
     ///
     /// # Errors
     /// If a port is in use.
-    pub async fn make(net: &Net, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
+    pub async fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         let (cuts, _) = watch::channel(BTreeSet::new());
         let mut relays = JoinSet::new();
         for host in all {
@@ -45,7 +45,8 @@ impl Links {
                 let listener = listener.with_context(|| format!("listen at {front}"))?;
                 let back = SocketAddr::from((net.address(host.number()), number));
                 let proxy = net.address(Host::Proxy.number()).into();
-                let line = Line { to: *host, port, back, proxy, dir: dir.to_owned(), all: all.to_vec() };
+                let line =
+                    RelayTarget { to: *host, port, back, proxy, dir: dir.to_owned(), all: all.to_vec() };
                 relays.spawn(serve(listener, line, cuts.subscribe()));
             }
         }
@@ -67,7 +68,7 @@ impl Links {
 
 /// The server behind a relay.
 #[derive(Debug, Clone)]
-struct Line {
+struct RelayTarget {
     to: Host,
     port: Port,
     back: SocketAddr,
@@ -77,7 +78,7 @@ struct Line {
     all: Vec<Host>,
 }
 
-async fn serve(listener: TcpListener, line: Line, cuts: watch::Receiver<BTreeSet<Cut>>) {
+async fn serve(listener: TcpListener, line: RelayTarget, cuts: watch::Receiver<BTreeSet<Cut>>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -89,7 +90,12 @@ async fn serve(listener: TcpListener, line: Line, cuts: watch::Receiver<BTreeSet
     }
 }
 
-async fn pass(from: TcpStream, peer: SocketAddr, line: Line, mut cuts: watch::Receiver<BTreeSet<Cut>>) {
+async fn pass(
+    from: TcpStream,
+    peer: SocketAddr,
+    line: RelayTarget,
+    mut cuts: watch::Receiver<BTreeSet<Cut>>,
+) {
     let Ok(front) = from.local_addr() else { return };
     let source = if peer.ip() == line.proxy {
         Host::Proxy
@@ -98,7 +104,8 @@ async fn pass(from: TcpStream, peer: SocketAddr, line: Line, mut cuts: watch::Re
         let found = tokio::task::spawn_blocking(move || owner(peer, front, &dir, &all)).await;
         found.unwrap_or(Host::Clients)
     };
-    let (out, back) = (Way::of(source, line.to, line.port), Way::of(line.to, source, line.port));
+    let (out, back) =
+        (RelayDirection::of(source, line.to, line.port), RelayDirection::of(line.to, source, line.port));
     // A new connection needs packets in both directions.
     out.is_open(&mut cuts).await;
     back.is_open(&mut cuts).await;
@@ -110,13 +117,13 @@ async fn pass(from: TcpStream, peer: SocketAddr, line: Line, mut cuts: watch::Re
     let there = carry(from_read, to_write, out, cuts.clone());
     let again = carry(to_read, from_write, back, cuts);
     // Each direction ends separately, as in TCP. An error ends both.
-    let _whoever_ended_it = tokio::try_join!(there, again);
+    let _closed = tokio::try_join!(there, again);
 }
 
 async fn carry(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    way: Way,
+    way: RelayDirection,
     mut cuts: watch::Receiver<BTreeSet<Cut>>,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
@@ -133,12 +140,12 @@ async fn carry(
 
 /// One direction between two hosts.
 #[derive(Debug, Clone, Copy)]
-struct Way {
+struct RelayDirection {
     whole: Cut,
     part: Cut,
 }
 
-impl Way {
+impl RelayDirection {
     fn of(from: Host, to: Host, port: Port) -> Self {
         Self { whole: Cut::one_way(from, to, None), part: Cut::one_way(from, to, Some(port)) }
     }
@@ -212,10 +219,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_line_is_silent_until_it_heals() {
-        let net = Net::take_for(crate::cluster::hosts::Kind::Loopback).unwrap();
+        let net = Subnet::take_for(crate::cluster::hosts::HostKind::Loopback).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let hosts = [Host::Node(0), Host::Clients];
-        let links = Links::make(&net, &hosts, dir.path()).await.unwrap();
+        let links = Relays::make(&net, &hosts, dir.path()).await.unwrap();
         let back = TcpListener::bind((net.address(11), crate::cluster::net::POSTGRES)).await.unwrap();
         let mut client = TcpStream::connect((net.front(11), crate::cluster::net::POSTGRES)).await.unwrap();
         let (mut server, _) = back.accept().await.unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::net::{ETCD, Net, POSTGRES, RAFT, REST};
+use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
 
 pub mod connect_probe;
 pub mod loopback_relay;
@@ -19,7 +19,7 @@ pub mod nftables;
 /// The kind of hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum HostKind {
     /// Network namespaces with addresses and filters of their own; needs root.
     Namespaces,
     /// Loopback addresses; every connection between hosts goes through a relay that can be cut.
@@ -29,7 +29,7 @@ pub enum Kind {
     Plain,
 }
 
-impl Kind {
+impl HostKind {
     /// Network namespaces if this machine supports them. Otherwise loopback addresses, with the
     /// reason.
     pub async fn best() -> (Self, Option<String>) {
@@ -40,7 +40,7 @@ impl Kind {
     }
 }
 
-impl std::fmt::Display for Kind {
+impl std::fmt::Display for HostKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Namespaces => "network namespaces",
@@ -163,9 +163,9 @@ pub enum Hosts {
     /// Plain loopback addresses, which cannot be cut.
     Plain,
     /// Loopback addresses behind relays.
-    Relayed(loopback_relay::Links),
+    Relayed(loopback_relay::Relays),
     /// Network namespaces.
-    Spaces(netns::Spaces),
+    Spaces(netns::Namespaces),
 }
 
 impl Hosts {
@@ -173,11 +173,11 @@ impl Hosts {
     ///
     /// # Errors
     /// If a namespace cannot be created, or a relay's port is in use.
-    pub async fn make(net: &Net, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
+    pub async fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         match net.kind() {
-            Kind::Plain => Ok(Self::Plain),
-            Kind::Loopback => Ok(Self::Relayed(loopback_relay::Links::make(net, all, dir).await?)),
-            Kind::Namespaces => Ok(Self::Spaces(netns::Spaces::make(net, all, dir).await?)),
+            HostKind::Plain => Ok(Self::Plain),
+            HostKind::Loopback => Ok(Self::Relayed(loopback_relay::Relays::make(net, all, dir).await?)),
+            HostKind::Namespaces => Ok(Self::Spaces(netns::Namespaces::make(net, all, dir).await?)),
         }
     }
 
@@ -197,7 +197,7 @@ impl Hosts {
     ///
     /// # Errors
     /// If the test cannot be run.
-    pub async fn reaches(&self, asked: &connect_probe::Knock<'_>) -> anyhow::Result<bool> {
+    pub async fn reaches(&self, asked: &connect_probe::ConnectProbe<'_>) -> anyhow::Result<bool> {
         let mut command = match self {
             Self::Spaces(spaces) if asked.from != Host::Clients => {
                 let mut command = std::process::Command::new(

@@ -13,8 +13,8 @@ use rustix::fd::AsFd;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::cluster::hosts::{Cut, Host, nftables};
-use crate::cluster::net::Net;
-use crate::cluster::packages::Need;
+use crate::cluster::net::Subnet;
+use crate::cluster::packages::RequiredProgram;
 use crate::cluster::{packages, process};
 
 /// The file in a host's directory that contains the name of its namespace.
@@ -26,7 +26,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 /// The namespaces of one cluster.
 #[derive(Debug)]
-pub struct Spaces {
+pub struct Namespaces {
     third: u8,
     hosts: Vec<Host>,
     addresses: BTreeMap<Host, std::net::Ipv4Addr>,
@@ -39,11 +39,12 @@ pub struct Spaces {
 /// If it does not. The message says why.
 pub async fn works() -> anyhow::Result<()> {
     anyhow::ensure!(rustix::process::geteuid().is_root(), "network namespaces need root");
-    let missing: Vec<Need> = [(Need::Iproute, "ip"), (Need::Nftables, "nft")]
-        .into_iter()
-        .filter(|(_, program)| packages::find(program).is_none())
-        .map(|(need, _)| need)
-        .collect();
+    let missing: Vec<RequiredProgram> =
+        [(RequiredProgram::Iproute, "ip"), (RequiredProgram::Nftables, "nft")]
+            .into_iter()
+            .filter(|(_, program)| packages::find(program).is_none())
+            .map(|(need, _)| need)
+            .collect();
     if !missing.is_empty() {
         packages::install(&missing)?;
     }
@@ -59,12 +60,12 @@ pub async fn works() -> anyhow::Result<()> {
     tried.map(|_| ()).context("this kernel has no namespaces with filters")
 }
 
-impl Spaces {
+impl Namespaces {
     /// Creates the bridge, and a namespace and a directory for each host.
     ///
     /// # Errors
     /// If `ip` fails.
-    pub async fn make(net: &Net, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
+    pub async fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         let third = net.third();
         remove(third);
         let hosts: Vec<Host> = all.iter().copied().filter(|host| *host != Host::Clients).collect();
@@ -112,7 +113,7 @@ impl Spaces {
     }
 }
 
-impl Drop for Spaces {
+impl Drop for Namespaces {
     fn drop(&mut self) {
         // This removes only the names. Processes keep their namespace until the reaper kills them.
         remove(self.third);

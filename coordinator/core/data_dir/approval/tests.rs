@@ -4,12 +4,16 @@ use alloc::string::ToString;
 
 use super::*;
 
-fn person(name: &str, role: Role) -> Identity {
-    Identity { name: Some(name.into()), automation: false, owner: None, role }
+fn person(name: &str, role: UserRight) -> VerifiedUser {
+    VerifiedUser { name: Some(name.into()), automation: false, owner: None, role }
 }
 
-fn subject() -> Subject {
-    Subject { deed: Deed::Purge, place: "n1".into(), object: "/data/pg.quarantine/a (1:2)".into() }
+fn subject() -> ApprovalSubject {
+    ApprovalSubject {
+        deed: ProtectedAction::Purge,
+        place: "n1".into(),
+        object: "/data/pg.quarantine/a (1:2)".into(),
+    }
 }
 
 fn at(seconds: u64) -> Clocks {
@@ -20,141 +24,153 @@ fn at(seconds: u64) -> Clocks {
     }
 }
 
-fn two_person() -> (Request, Approval) {
-    let request = Request {
+fn two_person() -> (ApprovalRequest, Approval) {
+    let request = ApprovalRequest {
         ticket: 42,
         subject: subject(),
-        level: Level::TwoPerson,
-        requester: person("alice", Role::Approve),
+        level: ApprovalLevel::TwoPerson,
+        requester: person("alice", UserRight::Approve),
         reason: "the disk is full".into(),
         words: "amber river stone".into(),
         asked: at(1000),
         lasts: Duration::from_secs(900),
         spent: false,
     };
-    let by = person("bob", Role::Approve);
+    let by = person("bob", UserRight::Approve);
     (request, Approval { ticket: 42, subject: subject(), by, words: String::new() })
 }
 
-fn confirm() -> (Request, Approval) {
+fn confirm() -> (ApprovalRequest, Approval) {
     let (mut request, mut approval) = two_person();
-    request.level = Level::Confirm;
-    approval.by = person("alice", Role::Operate);
+    request.level = ApprovalLevel::Confirm;
+    approval.by = person("alice", UserRight::Operate);
     approval.words.clone_from(&request.words);
     (request, approval)
 }
 
-fn told(made: (Request, Approval), change: impl FnOnce(&mut Request, &mut Approval)) -> Result<(), Denial> {
+fn told(
+    made: (ApprovalRequest, Approval),
+    change: impl FnOnce(&mut ApprovalRequest, &mut Approval),
+) -> Result<(), ApprovalDenial> {
     let (mut request, mut approval) = made;
     change(&mut request, &mut approval);
     judge(&request, Some(&approval), &at(1100))
 }
 
 #[test]
-fn what_is_at_stake_says_who_must_agree() {
-    let safe = Stakes { leader: false, copies: Some(2), min_copies: 2, unique: Unique::Nothing };
-    for deed in [Deed::Retire, Deed::Restore] {
+fn the_affected_data_decides_the_approval_level() {
+    let safe = AffectedData { leader: false, copies: Some(2), min_copies: 2, unique: WalAtRisk::Nothing };
+    for deed in [ProtectedAction::Retire, ProtectedAction::Restore] {
         for (stakes, wanted) in [
-            (safe, Level::Auto),
-            (Stakes { copies: Some(1), ..safe }, Level::Confirm),
-            (Stakes { copies: Some(0), ..safe }, Level::TwoPerson),
-            (Stakes { copies: None, ..safe }, Level::TwoPerson),
-            (Stakes { leader: true, ..safe }, Level::TwoPerson),
-            (Stakes { unique: Unique::Unacknowledged, ..safe }, Level::Confirm),
-            (Stakes { unique: Unique::PossiblyAcknowledged, ..safe }, Level::TwoPerson),
-            (Stakes { unique: Unique::Unknown, ..safe }, Level::TwoPerson),
-            (Stakes { unique: Unique::Unacknowledged, leader: true, ..safe }, Level::TwoPerson),
-            (Stakes { unique: Unique::Unknown, copies: Some(1), ..safe }, Level::TwoPerson),
+            (safe, ApprovalLevel::Auto),
+            (AffectedData { copies: Some(1), ..safe }, ApprovalLevel::Confirm),
+            (AffectedData { copies: Some(0), ..safe }, ApprovalLevel::TwoPerson),
+            (AffectedData { copies: None, ..safe }, ApprovalLevel::TwoPerson),
+            (AffectedData { leader: true, ..safe }, ApprovalLevel::TwoPerson),
+            (AffectedData { unique: WalAtRisk::Unacknowledged, ..safe }, ApprovalLevel::Confirm),
+            (AffectedData { unique: WalAtRisk::PossiblyAcknowledged, ..safe }, ApprovalLevel::TwoPerson),
+            (AffectedData { unique: WalAtRisk::Unknown, ..safe }, ApprovalLevel::TwoPerson),
+            (
+                AffectedData { unique: WalAtRisk::Unacknowledged, leader: true, ..safe },
+                ApprovalLevel::TwoPerson,
+            ),
+            (AffectedData { unique: WalAtRisk::Unknown, copies: Some(1), ..safe }, ApprovalLevel::TwoPerson),
         ] {
             assert_eq!(level(deed, &stakes), wanted, "{deed:?} {stakes:?}");
         }
     }
-    assert_eq!(level(Deed::Purge, &safe), Level::Confirm);
-    assert_eq!(level(Deed::Purge, &Stakes { unique: Unique::Unacknowledged, ..safe }), Level::TwoPerson);
-    for deed in [Deed::Unprotect, Deed::Forget, Deed::Lose] {
-        assert_eq!(level(deed, &safe), Level::TwoPerson, "{deed:?}");
+    assert_eq!(level(ProtectedAction::Purge, &safe), ApprovalLevel::Confirm);
+    assert_eq!(
+        level(ProtectedAction::Purge, &AffectedData { unique: WalAtRisk::Unacknowledged, ..safe }),
+        ApprovalLevel::TwoPerson
+    );
+    for deed in [ProtectedAction::Unprotect, ProtectedAction::Forget, ProtectedAction::Lose] {
+        assert_eq!(level(deed, &safe), ApprovalLevel::TwoPerson, "{deed:?}");
     }
 }
 
 #[test]
-fn in_order_it_goes_on() {
+fn a_valid_approval_is_accepted() {
     assert_eq!(told(two_person(), |_, _| {}), Ok(()));
     assert_eq!(told(confirm(), |_, _| {}), Ok(()));
     // A program may ask, and the shared login may ask for actions that one person confirms.
-    let shared = Identity { name: None, automation: false, owner: None, role: Role::Operate };
+    let shared = VerifiedUser { name: None, automation: false, owner: None, role: UserRight::Operate };
     assert_eq!(told(confirm(), |request, _| request.requester = shared), Ok(()));
     assert_eq!(told(two_person(), |request, _| request.requester.automation = true), Ok(()));
     let (mut request, _) = two_person();
-    request.level = Level::Auto;
+    request.level = ApprovalLevel::Auto;
     assert_eq!(judge(&request, None, &at(1100)), Ok(()));
 }
 
 /// If one condition is missing, the approval is rejected.
 #[test]
-fn without_any_one_thing_it_is_denied() {
-    type Change = fn(&mut Request, &mut Approval);
-    let both: [(Change, Denial); 9] = [
-        (|request, _| request.requester.role = Role::Read, Denial::MayNotAsk),
-        (|request, _| request.spent = true, Denial::Spent),
-        (|_, approval| approval.ticket = 43, Denial::Forged),
-        (|_, approval| approval.subject.object = "/data/pg.quarantine/b (1:3)".into(), Denial::OtherSubject),
-        (|_, approval| approval.subject.place = "n2".into(), Denial::OtherSubject),
-        (|_, approval| approval.subject.deed = Deed::Retire, Denial::OtherSubject),
-        (|_, approval| approval.by.name = None, Denial::Nameless),
-        (|_, approval| approval.by.automation = true, Denial::Automation),
-        (|_, approval| approval.by.role = Role::Read, Denial::MayNotApprove),
+fn each_missing_condition_denies_the_action() {
+    type Change = fn(&mut ApprovalRequest, &mut Approval);
+    let both: [(Change, ApprovalDenial); 9] = [
+        (|request, _| request.requester.role = UserRight::Read, ApprovalDenial::MayNotAsk),
+        (|request, _| request.spent = true, ApprovalDenial::Spent),
+        (|_, approval| approval.ticket = 43, ApprovalDenial::Forged),
+        (
+            |_, approval| approval.subject.object = "/data/pg.quarantine/b (1:3)".into(),
+            ApprovalDenial::OtherSubject,
+        ),
+        (|_, approval| approval.subject.place = "n2".into(), ApprovalDenial::OtherSubject),
+        (|_, approval| approval.subject.deed = ProtectedAction::Retire, ApprovalDenial::OtherSubject),
+        (|_, approval| approval.by.name = None, ApprovalDenial::Nameless),
+        (|_, approval| approval.by.automation = true, ApprovalDenial::Automation),
+        (|_, approval| approval.by.role = UserRight::Read, ApprovalDenial::MayNotApprove),
     ];
     for (change, denial) in both {
         assert_eq!(told(two_person(), change), Err(denial), "two-person: {denial}");
         assert_eq!(told(confirm(), change), Err(denial), "confirm: {denial}");
     }
-    let second: [(Change, Denial); 6] = [
+    let second: [(Change, ApprovalDenial); 6] = [
         // Without a name, the requester could approve the request under another login.
-        (|request, _| request.requester.name = None, Denial::NobodyAsks),
-        (|request, _| request.reason = "  ".into(), Denial::NoReason),
-        (|_, approval| approval.by.role = Role::Operate, Denial::MayNotApprove),
-        (|_, approval| approval.by = person("alice", Role::Approve), Denial::Own),
-        (|request, _| request.requester = person("bob", Role::Operate), Denial::Own),
+        (|request, _| request.requester.name = None, ApprovalDenial::NobodyAsks),
+        (|request, _| request.reason = "  ".into(), ApprovalDenial::NoReason),
+        (|_, approval| approval.by.role = UserRight::Operate, ApprovalDenial::MayNotApprove),
+        (|_, approval| approval.by = person("alice", UserRight::Approve), ApprovalDenial::Own),
+        (|request, _| request.requester = person("bob", UserRight::Operate), ApprovalDenial::Own),
         // The program belongs to the user who approves.
-        (|request, approval| request.requester.owner.clone_from(&approval.by.name), Denial::Own),
+        (|request, approval| request.requester.owner.clone_from(&approval.by.name), ApprovalDenial::Own),
     ];
     for (change, denial) in second {
         assert_eq!(told(two_person(), change), Err(denial), "{denial}");
     }
-    let words: [(Change, Denial); 3] = [
-        (|_, approval| approval.words = "amber river stones".into(), Denial::WrongWords),
-        (|_, approval| approval.words.clear(), Denial::WrongWords),
+    let words: [(Change, ApprovalDenial); 3] = [
+        (|_, approval| approval.words = "amber river stones".into(), ApprovalDenial::WrongWords),
+        (|_, approval| approval.words.clear(), ApprovalDenial::WrongWords),
         (
             |request, approval| {
                 request.words.clear();
                 approval.words.clear();
             },
-            Denial::WrongWords,
+            ApprovalDenial::WrongWords,
         ),
     ];
     for (change, denial) in words {
         assert_eq!(told(confirm(), change), Err(denial), "{denial}");
     }
     for (request, _) in [two_person(), confirm()] {
-        assert_eq!(judge(&request, None, &at(1100)), Err(Denial::Missing));
+        assert_eq!(judge(&request, None, &at(1100)), Err(ApprovalDenial::Missing));
     }
 }
 
 /// Each clock can end a request. A clock that went back always ends it.
 #[test]
-fn time_runs_out_and_never_comes_back() {
+fn an_expired_approval_stays_expired() {
     let cases = [
         (at(1000), Ok(())),
         (at(1900), Ok(())),
-        (at(1901), Err(Denial::Expired)),
-        (Clocks { moment: at(1901).moment, ..at(1100) }, Err(Denial::Expired)),
-        (Clocks { wall: at(1901).wall, ..at(1100) }, Err(Denial::Expired)),
+        (at(1901), Err(ApprovalDenial::Expired)),
+        (Clocks { moment: at(1901).moment, ..at(1100) }, Err(ApprovalDenial::Expired)),
+        (Clocks { wall: at(1901).wall, ..at(1100) }, Err(ApprovalDenial::Expired)),
         // The request had expired, and the clock was set back.
-        (Clocks { wall: at(900).wall, ..at(1950) }, Err(Denial::ClockSetBack)),
-        (Clocks { wall: at(990).wall, ..at(1100) }, Err(Denial::ClockSetBack)),
-        (Clocks { moment: at(999).moment, ..at(1100) }, Err(Denial::ClockSetBack)),
+        (Clocks { wall: at(900).wall, ..at(1950) }, Err(ApprovalDenial::ClockSetBack)),
+        (Clocks { wall: at(990).wall, ..at(1100) }, Err(ApprovalDenial::ClockSetBack)),
+        (Clocks { moment: at(999).moment, ..at(1100) }, Err(ApprovalDenial::ClockSetBack)),
         (Clocks { wall: at(999).wall, ..at(1001) }, Ok(())),
-        (Clocks { boot: 8, ..at(1100) }, Err(Denial::Restarted)),
+        (Clocks { boot: 8, ..at(1100) }, Err(ApprovalDenial::Restarted)),
     ];
     for (now, wanted) in cases {
         for (request, approval) in [two_person(), confirm()] {
@@ -165,7 +181,13 @@ fn time_runs_out_and_never_comes_back() {
 
 #[test]
 fn each_denial_says_what_to_do() {
-    for denial in [Denial::Spent, Denial::Expired, Denial::Own, Denial::Forged, Denial::ClockSetBack] {
+    for denial in [
+        ApprovalDenial::Spent,
+        ApprovalDenial::Expired,
+        ApprovalDenial::Own,
+        ApprovalDenial::Forged,
+        ApprovalDenial::ClockSetBack,
+    ] {
         assert!(denial.to_string().contains(": "), "{denial}");
     }
 }

@@ -7,7 +7,7 @@ use config::NodeName;
 use dcs::Epoch;
 
 use super::*;
-use crate::data_dir::{LeaderAnswer, Leaders, Promise};
+use crate::data_dir::{CommitGuarantee, LeaderAnswer, LeaderTimelines};
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).expect("a good name")
@@ -17,8 +17,8 @@ fn seconds(count: u64) -> Moment {
     Moment(count * 1_000_000_000)
 }
 
-fn member(text: &str) -> Member {
-    Member {
+fn member(text: &str) -> MemberCopy {
+    MemberCopy {
         name: name(text),
         at: seconds(99),
         system_id: SystemId(7),
@@ -29,10 +29,10 @@ fn member(text: &str) -> Member {
 }
 
 /// The old directory of a standby: it ended at 800 on timeline 3, which is current.
-fn covered() -> Purge {
-    Purge {
+fn covered() -> PurgeEvidence {
+    PurgeEvidence {
         now: seconds(100),
-        entry: Entry {
+        entry: PurgeEntry {
             at: seconds(100),
             is_whole: true,
             identity_when_decided: Some((1, 2)),
@@ -41,7 +41,7 @@ fn covered() -> Purge {
             is_idle: true,
             is_on_one_device: true,
         },
-        leadership: Some(Leadership {
+        leadership: Some(LeaderEvidence {
             me: name("n1"),
             leader: name("n2"),
             at: seconds(98),
@@ -50,49 +50,49 @@ fn covered() -> Purge {
             cluster: Some(SystemId(7)),
             answer: Some(LeaderAnswer { at: seconds(99), system_id: SystemId(7), leads: true }),
         }),
-        content: Some(Content {
+        content: Some(WalEvidence {
             at: seconds(98),
             is_being_rewound: false,
             timeline: Timeline(3),
             end: Some(Lsn(800)),
             was_primary: false,
             switches: vec![(Timeline(1), Lsn(500))],
-            leaders: Some(Leaders {
+            leaders: Some(LeaderTimelines {
                 member: name("n2"),
                 at: seconds(99),
                 timeline: Timeline(3),
                 switches: vec![(Timeline(1), Lsn(500))],
                 written: Lsn(900),
             }),
-            promise: Promise::Asynchronous,
+            promise: CommitGuarantee::Asynchronous,
         }),
         members: vec![member("n1"), member("n2")],
         backup: None,
         min_copies: 2,
         max_backup_age: Duration::from_secs(3600),
-        turn: Some(Turn { holder: "n1: a purge".into(), is_ours: true, until: seconds(110) }),
+        turn: Some(ClusterLockState { holder: "n1: a purge".into(), is_ours: true, until: seconds(110) }),
         protected: false,
         paused: false,
-        leave: Leave::OnePerson,
+        leave: PurgeAuthorization::OnePerson,
     }
 }
 
-fn with(change: impl FnOnce(&mut Purge)) -> Purge {
+fn with(change: impl FnOnce(&mut PurgeEvidence)) -> PurgeEvidence {
     let mut purge = covered();
     change(&mut purge);
     purge
 }
 
-fn held(change: impl FnOnce(&mut Content)) -> Purge {
+fn held(change: impl FnOnce(&mut WalEvidence)) -> PurgeEvidence {
     with(|purge| change(purge.content.as_mut().expect("there")))
 }
 
-fn lead(change: impl FnOnce(&mut Leadership)) -> Purge {
+fn lead(change: impl FnOnce(&mut LeaderEvidence)) -> PurgeEvidence {
     with(|purge| change(purge.leadership.as_mut().expect("there")))
 }
 
 /// A former primary of timeline 1: the leader left it at 500, and this server at 600.
-fn uncovered() -> Purge {
+fn uncovered() -> PurgeEvidence {
     held(|content| {
         (content.timeline, content.end, content.was_primary) = (Timeline(1), Some(Lsn(600)), true);
         content.switches = vec![];
@@ -100,58 +100,65 @@ fn uncovered() -> Purge {
 }
 
 #[test]
-fn what_others_have_goes_with_one_person_and_what_nobody_has_with_two() {
-    assert_eq!((judge_purge(&covered()), weigh(&covered())), (Ok(()), Ok(Level::Confirm)));
-    assert_eq!(weigh(&uncovered()), Ok(Level::TwoPerson));
-    let unique = Err(Obstacle::Unique { fork: Some(Lsn(500)) });
+fn replicated_data_needs_one_person_and_unreplicated_data_two() {
+    assert_eq!((judge_purge(&covered()), weigh(&covered())), (Ok(()), Ok(ApprovalLevel::Confirm)));
+    assert_eq!(weigh(&uncovered()), Ok(ApprovalLevel::TwoPerson));
+    let unique = Err(PurgeObstacle::Unique { fork: Some(Lsn(500)) });
     assert_eq!(judge_purge(&uncovered()), unique);
-    let old = Leave::Age { kept: Some(Duration::MAX), retention: Duration::ZERO };
-    assert_eq!(judge_purge(&Purge { leave: old, ..uncovered() }), unique, "no age is enough");
-    assert_eq!(judge_purge(&Purge { leave: Leave::TwoPeople, ..uncovered() }), Ok(()));
+    let old = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::ZERO };
+    assert_eq!(judge_purge(&PurgeEvidence { leave: old, ..uncovered() }), unique, "no age is enough");
+    assert_eq!(judge_purge(&PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() }), Ok(()));
     // The end of its WAL is unknown, so other copies may lack some of it.
     let endless = held(|content| content.end = None);
-    assert_eq!(weigh(&endless), Ok(Level::TwoPerson));
-    assert_eq!(judge_purge(&endless), Err(Obstacle::Unique { fork: None }));
+    assert_eq!(weigh(&endless), Ok(ApprovalLevel::TwoPerson));
+    assert_eq!(judge_purge(&endless), Err(PurgeObstacle::Unique { fork: None }));
     // One byte that the leader has not written.
-    assert_eq!(weigh(&held(|content| content.end = Some(Lsn(901)))), Ok(Level::TwoPerson));
+    assert_eq!(weigh(&held(|content| content.end = Some(Lsn(901)))), Ok(ApprovalLevel::TwoPerson));
     // This node may be the leader.
     assert_eq!(judge_purge(&lead(|found| found.me = name("n2"))), Ok(()));
 }
 
 #[test]
-fn age_is_enough_for_what_others_have_and_only_when_it_is_known() {
+fn a_known_age_allows_the_purge_of_replicated_data() {
     let day = Duration::from_secs(86400);
-    let aged = |kept| judge_purge(&with(|purge| purge.leave = Leave::Age { kept, retention: day }));
+    let aged =
+        |kept| judge_purge(&with(|purge| purge.leave = PurgeAuthorization::Age { kept, retention: day }));
     assert_eq!(aged(Some(day)), Ok(()));
-    assert_eq!(aged(Some(day - Duration::from_secs(1))), Err(Obstacle::Young));
-    assert_eq!(aged(None), Err(Obstacle::Young));
+    assert_eq!(aged(Some(day - Duration::from_secs(1))), Err(PurgeObstacle::Young));
+    assert_eq!(aged(None), Err(PurgeObstacle::Young));
     let paused = |leave| judge_purge(&with(|purge| (purge.paused, purge.leave) = (true, leave)));
-    assert_eq!(paused(Leave::Age { kept: Some(day), retention: day }), Err(Refusal::Paused.into()));
-    assert_eq!(paused(Leave::OnePerson), Ok(()));
+    assert_eq!(
+        paused(PurgeAuthorization::Age { kept: Some(day), retention: day }),
+        Err(RemovalRefusal::Paused.into())
+    );
+    assert_eq!(paused(PurgeAuthorization::OnePerson), Ok(()));
 }
 
 /// If one proof is missing, the entry stays, even if two people agree.
 #[test]
-fn without_any_one_proof_it_stays() {
-    let few = |left| Refusal::TooFewCopies { left, wanted: 2 }.into();
-    let stale = |what| Refusal::Stale(what).into();
-    let cases: Vec<(Purge, Obstacle)> = vec![
+fn the_directory_stays_if_one_check_fails() {
+    let few = |left| RemovalRefusal::TooFewCopies { left, wanted: 2 }.into();
+    let stale = |what| RemovalRefusal::Stale(what).into();
+    let cases: Vec<(PurgeEvidence, PurgeObstacle)> = vec![
         (with(|p| p.entry.at = seconds(69)), stale("the look at the entry")),
-        (with(|p| p.entry.is_whole = false), Obstacle::NotWhole),
-        (with(|p| p.entry.identity = Some((1, 3))), Obstacle::Exchanged),
-        (with(|p| (p.entry.identity, p.entry.identity_when_decided) = (None, None)), Obstacle::Exchanged),
-        (with(|p| p.entry.is_idle = false), Obstacle::InUse),
-        (with(|p| p.entry.is_on_one_device = false), Obstacle::Mounted),
-        (with(|p| p.entry.system_id = None), Refusal::UnreadableControl.into()),
-        (with(|p| p.entry.system_id = Some(SystemId(8))), Refusal::OtherCluster(name("n2")).into()),
-        (with(|p| p.protected = true), Refusal::Protected.into()),
-        (with(|p| p.leadership = None), Refusal::LeaderUnknown.into()),
+        (with(|p| p.entry.is_whole = false), PurgeObstacle::NotWhole),
+        (with(|p| p.entry.identity = Some((1, 3))), PurgeObstacle::Exchanged),
+        (
+            with(|p| (p.entry.identity, p.entry.identity_when_decided) = (None, None)),
+            PurgeObstacle::Exchanged,
+        ),
+        (with(|p| p.entry.is_idle = false), PurgeObstacle::InUse),
+        (with(|p| p.entry.is_on_one_device = false), PurgeObstacle::Mounted),
+        (with(|p| p.entry.system_id = None), RemovalRefusal::UnreadableControl.into()),
+        (with(|p| p.entry.system_id = Some(SystemId(8))), RemovalRefusal::OtherCluster(name("n2")).into()),
+        (with(|p| p.protected = true), RemovalRefusal::Protected.into()),
+        (with(|p| p.leadership = None), RemovalRefusal::LeaderUnknown.into()),
         (lead(|found| found.at = seconds(1)), stale("the look at who leads")),
-        (lead(|found| found.answer = None), Refusal::LeaderSilent(name("n2")).into()),
-        (lead(|found| found.second = None), Refusal::LeaderChanged.into()),
-        (lead(|found| found.leader = name("n3")), Refusal::HistoryUnknown.into()),
-        (with(|p| p.content = None), Refusal::HistoryUnknown.into()),
-        (held(|content| content.leaders = None), Refusal::HistoryUnknown.into()),
+        (lead(|found| found.answer = None), RemovalRefusal::LeaderSilent(name("n2")).into()),
+        (lead(|found| found.second = None), RemovalRefusal::LeaderChanged.into()),
+        (lead(|found| found.leader = name("n3")), RemovalRefusal::HistoryUnknown.into()),
+        (with(|p| p.content = None), RemovalRefusal::HistoryUnknown.into()),
+        (held(|content| content.leaders = None), RemovalRefusal::HistoryUnknown.into()),
         (held(|content| content.at = seconds(1)), stale("the look at what it holds")),
         (
             held(|content| content.leaders.as_mut().expect("there").at = seconds(1)),
@@ -160,46 +167,46 @@ fn without_any_one_proof_it_stays() {
         (with(|p| drop(p.members.pop())), few(1)),
         (with(|p| p.members.clear()), few(0)),
         (with(|p| p.members.iter_mut().for_each(|member| member.flushed = Lsn(799))), few(0)),
-        (with(|p| p.turn = None), Refusal::NoTurn.into()),
+        (with(|p| p.turn = None), RemovalRefusal::NoTurn.into()),
         (with(|p| p.turn.as_mut().expect("there").is_ours = false), turn_of("n1: a purge")),
-        (with(|p| p.turn.as_mut().expect("there").until = seconds(100)), Refusal::TurnIsOver.into()),
+        (with(|p| p.turn.as_mut().expect("there").until = seconds(100)), RemovalRefusal::TurnIsOver.into()),
     ];
     for (purge, obstacle) in cases {
-        let agreed = Purge { leave: Leave::TwoPeople, ..purge };
+        let agreed = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..purge };
         assert_eq!(judge_purge(&agreed), Err(obstacle.clone()));
         let told = obstacle.to_string();
         assert!(told.starts_with("the entry stays in the quarantine: ") && told.contains("; "), "{told}");
     }
 }
 
-fn turn_of(holder: &str) -> Obstacle {
-    Refusal::TurnOfAnother(holder.into()).into()
+fn turn_of(holder: &str) -> PurgeObstacle {
+    RemovalRefusal::TurnOfAnother(holder.into()).into()
 }
 
 /// Two people may agree to lose WAL that only the entry has, but not the last copies of the rest.
 #[test]
-fn what_both_had_must_remain() {
+fn copies_must_contain_the_common_history() {
     let behind = |flushed| {
-        let mut purge = Purge { leave: Leave::TwoPeople, ..uncovered() };
+        let mut purge = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() };
         for member in &mut purge.members {
             (member.timeline, member.flushed) = (Timeline(1), Lsn(flushed));
         }
         judge_purge(&purge)
     };
     assert_eq!(behind(500), Ok(()));
-    assert_eq!(behind(499), Err(Refusal::TooFewCopies { left: 0, wanted: 2 }.into()));
+    assert_eq!(behind(499), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 2 }.into()));
 }
 
 #[test]
 fn an_entry_goes_back_only_whole_unused_and_to_its_own_cluster() {
     let entry = || covered().entry;
-    let judge = |entry: &Entry, apart, cluster| judge_restore(entry, apart, cluster, seconds(100));
+    let judge = |entry: &PurgeEntry, apart, cluster| judge_restore(entry, apart, cluster, seconds(100));
     let own = Some(SystemId(7));
     assert_eq!(judge(&entry(), false, own), Ok(()));
-    assert_eq!(judge(&Entry { is_whole: false, ..entry() }, false, own), Err(Obstacle::NotWhole));
-    assert_eq!(judge(&Entry { identity: None, ..entry() }, false, own), Err(Obstacle::Exchanged));
-    assert_eq!(judge(&Entry { is_idle: false, ..entry() }, false, own), Err(Obstacle::InUse));
-    assert_eq!(judge(&entry(), true, own), Err(Obstacle::Apart));
-    assert_eq!(judge(&entry(), false, Some(SystemId(8))), Err(Refusal::ForeignCopy.into()));
-    assert_eq!(judge(&entry(), false, None), Err(Refusal::LeaderUnknown.into()));
+    assert_eq!(judge(&PurgeEntry { is_whole: false, ..entry() }, false, own), Err(PurgeObstacle::NotWhole));
+    assert_eq!(judge(&PurgeEntry { identity: None, ..entry() }, false, own), Err(PurgeObstacle::Exchanged));
+    assert_eq!(judge(&PurgeEntry { is_idle: false, ..entry() }, false, own), Err(PurgeObstacle::InUse));
+    assert_eq!(judge(&entry(), true, own), Err(PurgeObstacle::Apart));
+    assert_eq!(judge(&entry(), false, Some(SystemId(8))), Err(RemovalRefusal::ForeignCopy.into()));
+    assert_eq!(judge(&entry(), false, None), Err(RemovalRefusal::LeaderUnknown.into()));
 }

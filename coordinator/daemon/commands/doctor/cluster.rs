@@ -3,18 +3,18 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use api::client::{Client, ClientSettings};
+use api::client::{ClientSettings, RestClient};
 use config::{NodeConfig, StoreConfig};
-use dcs::{ClusterView, Dcs, Keys};
+use dcs::{ClusterKeys, ClusterView, Dcs};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::{Finding, fine, problem, warning};
+use super::{DoctorFinding, fine, problem, warning};
 use crate::lease::chain;
-use crate::node::peers::speaks_for;
-use crate::postgres::process::{self, Found};
-use crate::postgres::query::{Session, Terms};
+use crate::node::peers::is_answer_of;
+use crate::postgres::process::{self, FoundProcesses};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::settings::Settings;
 use crate::store::StoreConnection;
 
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Connects to the store as a client, even if this node is one of its members. Returns its
 /// records.
-pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, Finding) {
+pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
     let Some(store) = &node.store else {
         let lines = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
         return (None, problem(lines));
@@ -31,7 +31,7 @@ pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, Finding) {
     let way = StoreConnection::Network(Box::new(store.clone()));
     let (name, place) = (way.names().0, way.place());
     let asked = async {
-        let dcs = Dcs::connect(store, Keys::new(&node.namespace, &node.scope), PATIENCE).await?;
+        let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), PATIENCE).await?;
         dcs.load().await
     };
     match tokio::time::timeout(PATIENCE * 2, asked).await {
@@ -62,11 +62,11 @@ pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, Finding) {
 
 /// Asks every other member. The records name the members. If the store does not answer, the
 /// addresses of its members in the configuration are tried.
-pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<Finding> {
+pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
     let mut asked = JoinSet::new();
     match (view, &node.store) {
         (Some(view), _) => {
-            let client = match Client::new(&ClientSettings::for_peers(&node.ctl)) {
+            let client = match RestClient::new(&ClientSettings::for_peers(&node.ctl)) {
                 Ok(client) => client,
                 Err(error) => return vec![problem(format!("the other members cannot be asked: {error}"))],
             };
@@ -79,7 +79,7 @@ pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Ve
                     let answer = client.ask("GET", &url, None, PATIENCE).await;
                     let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", chain(&error)))?;
                     let document: Option<Value> = answer.json();
-                    if document.is_some_and(|document| speaks_for(&document, &scope, &name)) {
+                    if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
                         return Ok(name.to_string());
                     }
                     Err(format!("another program answers at {url}, the address of {name}: correct restapi.connect_address there"))
@@ -128,12 +128,12 @@ const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_ca
      last_failed_time > COALESCE(last_archived_time, '-infinity') FROM pg_catalog.pg_stat_archiver";
 
 /// Checks if the running server archives its WAL.
-pub(super) async fn archiving(settings: &Settings) -> Option<Finding> {
-    if !matches!(process::find(&settings.paths), Ok(Found::Running(_))) {
+pub(super) async fn archiving(settings: &Settings) -> Option<DoctorFinding> {
+    if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
         return None;
     }
     // The check of the logins reports a server that refuses this session.
-    let session = Session::open(&settings.local(), Terms::default()).await.ok()?;
+    let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await.ok()?;
     let rows = match session.simple(ARCHIVER).await {
         Ok(rows) => rows,
         Err(error) => {

@@ -8,35 +8,35 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use config::{ClusterConfig, LeaseFirewall, Loaded, Problem, Rewind, Severity, WatchdogMode};
-use coordinator::data_dir::Refusal;
+use config::{ClusterConfig, LeaseFirewall, LoadedConfig, Problem, RewindPolicy, Severity, WatchdogMode};
+use coordinator::data_dir::RemovalRefusal;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::data_dir::snapshot::Subject;
+use crate::data_dir::snapshot::SnapshotSource;
 use crate::data_dir::{list, snapshot};
-use crate::lease::fencer::{Post, firewall, watchdog as wanted};
+use crate::lease::fencer::{FencerLaunch, firewall, watchdog as wanted};
 use crate::node::takeover;
 use crate::os::program::Program;
-use crate::postgres::parameters::misfit;
-use crate::postgres::process::Found;
+use crate::postgres::parameters::version_mismatch;
+use crate::postgres::process::FoundProcesses;
 use crate::postgres::{Paths, off_loop, parameters, process};
-use crate::settings::source::Source;
+use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 use crate::startup::data_dir_lock;
 use crate::{data_dir, settings};
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Finding {
-    weight: Weight,
+struct DoctorFinding {
+    weight: FindingSeverity,
     text: String,
 }
 
 /// Severity of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Weight {
+enum FindingSeverity {
     /// No problem.
     Fine,
     /// The node works, but not as well as it could.
@@ -45,24 +45,24 @@ enum Weight {
     Problem,
 }
 
-fn fine(text: impl Into<String>) -> Finding {
-    Finding { weight: Weight::Fine, text: text.into() }
+fn fine(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { weight: FindingSeverity::Fine, text: text.into() }
 }
 
-fn warning(text: impl Into<String>) -> Finding {
-    Finding { weight: Weight::Warning, text: text.into() }
+fn warning(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { weight: FindingSeverity::Warning, text: text.into() }
 }
 
-fn problem(text: impl Into<String>) -> Finding {
-    Finding { weight: Weight::Problem, text: text.into() }
+fn problem(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { weight: FindingSeverity::Problem, text: text.into() }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for DoctorFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = match self.weight {
-            Weight::Fine => "ok",
-            Weight::Warning => "warning",
-            Weight::Problem => "problem",
+            FindingSeverity::Fine => "ok",
+            FindingSeverity::Warning => "warning",
+            FindingSeverity::Problem => "problem",
         };
         write!(f, "{word:<8} {}", self.text)
     }
@@ -73,17 +73,17 @@ impl fmt::Display for Finding {
 /// # Errors
 /// Only if the checks cannot run. Problems of the host are printed.
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
-    let findings = match Source::new(path).load() {
+    let findings = match ConfigSource::new(path).load() {
         Ok(loaded) => examine(path, loaded).await,
         Err(problems) => vec![problem(format!("the configuration cannot be used:\n{problems}"))],
     };
     for finding in &findings {
         println!("{finding}");
     }
-    Ok(i32::from(findings.iter().any(|finding| finding.weight == Weight::Problem)))
+    Ok(i32::from(findings.iter().any(|finding| finding.weight == FindingSeverity::Problem)))
 }
 
-async fn examine(path: Option<&Path>, loaded: Loaded) -> Vec<Finding> {
+async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding> {
     let mut findings = configuration(path);
     let node = std::sync::Arc::new(loaded.node);
     let paths = settings::paths(&node);
@@ -112,14 +112,14 @@ async fn examine(path: Option<&Path>, loaded: Loaded) -> Vec<Finding> {
     findings
 }
 
-fn configuration(path: Option<&Path>) -> Vec<Finding> {
+fn configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
     let found = config::examine(path, config::process_environment()).0.0;
     let exposed = config::left_open(path, config::process_environment()).0;
     let finding = |found: &Problem| match found.severity {
         Severity::Error => problem(found.to_string()),
         Severity::Warning => warning(found.to_string()),
     };
-    let mut findings: Vec<Finding> = found.iter().map(finding).collect();
+    let mut findings: Vec<DoctorFinding> = found.iter().map(finding).collect();
     if findings.is_empty() {
         findings.push(fine("the configuration has no mistakes"));
     }
@@ -134,12 +134,12 @@ fn configuration(path: Option<&Path>) -> Vec<Finding> {
 }
 
 /// Checks that each port is free or used by this node.
-fn ports(settings: &Settings, daemon: Option<u32>) -> Vec<Finding> {
+fn ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let taken = crate::settings::ports_in_use(&settings.node);
-    let server = matches!(process::find(&settings.paths), Ok(Found::Running(_)));
+    let server = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
     let is_ours = |key: &str| if key == "restapi.listen" { daemon.is_some() } else { server };
     let foreign = taken.iter().filter(|(key, _)| !is_ours(key));
-    let mut findings: Vec<Finding> = foreign
+    let mut findings: Vec<DoctorFinding> = foreign
         .map(|(key, address)| {
             problem(format!(
                 "{key}: {address} is used by another program: stop what listens there, or write another port"
@@ -159,12 +159,12 @@ fn ports(settings: &Settings, daemon: Option<u32>) -> Vec<Finding> {
 }
 
 /// Checks the configured logins on the running server.
-async fn logins(settings: &Settings) -> Vec<Finding> {
-    if !matches!(process::find(&settings.paths), Ok(Found::Running(_))) {
+async fn logins(settings: &Settings) -> Vec<DoctorFinding> {
+    if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
         return Vec::new();
     }
     let found = takeover::examine(settings).await;
-    let mut findings: Vec<Finding> = found.obstacles.into_iter().map(problem).collect();
+    let mut findings: Vec<DoctorFinding> = found.obstacles.into_iter().map(problem).collect();
     findings.extend(found.advice.into_iter().map(warning));
     if findings.is_empty() {
         findings.push(fine("the server that runs here accepts the logins of the configuration"));
@@ -173,7 +173,7 @@ async fn logins(settings: &Settings) -> Vec<Finding> {
 }
 
 /// Deadlines do not depend on the wall clock. Logs, schedules and certificates do.
-fn clock() -> Finding {
+fn clock() -> DoctorFinding {
     match crate::os::timer::is_synchronised() {
         Some(true) => fine("the clock is synchronised"),
         Some(false) => warning(
@@ -191,7 +191,7 @@ const PROGRAMS: [&str; 6] =
 const LOCKED: u64 = 64 << 20;
 
 /// Checks the PostgreSQL programs, and if they match the data directory.
-async fn postgres(paths: &Paths, version: u32) -> Vec<Finding> {
+async fn postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     for name in PROGRAMS {
         let program = Program::new(paths.program(name)).arg("--version");
@@ -199,7 +199,7 @@ async fn postgres(paths: &Paths, version: u32) -> Vec<Finding> {
             findings.push(problem(format!("{error}; install all of PostgreSQL's server programs")));
         }
     }
-    match misfit(paths, version) {
+    match version_mismatch(paths, version) {
         Some(why) => findings.push(problem(why)),
         None if findings.is_empty() => findings.push(fine(format!(
             "PostgreSQL {}.{} has all its programs",
@@ -212,8 +212,8 @@ async fn postgres(paths: &Paths, version: u32) -> Vec<Finding> {
 }
 
 /// Checks the fencer program and its permissions.
-fn fencer(paths: &Paths) -> Finding {
-    let program = match Post::new(paths) {
+fn fencer(paths: &Paths) -> DoctorFinding {
+    let program = match FencerLaunch::new(paths) {
         Ok(post) => post.program,
         Err(error) => return problem(format!("the folder of this program is not known: {error}")),
     };
@@ -242,7 +242,7 @@ fn fencer(paths: &Paths) -> Finding {
 }
 
 /// Checks the watchdog device without opening it, because opening it would start the timer.
-fn watchdog(section: &config::Watchdog) -> Option<Finding> {
+fn watchdog(section: &config::WatchdogConfig) -> Option<DoctorFinding> {
     let device = section.device.display();
     match (section.mode, wanted::lacking(section)) {
         (WatchdogMode::Off, _) => None,
@@ -257,8 +257,9 @@ fn watchdog(section: &config::Watchdog) -> Option<Finding> {
 
 /// Checks if the kernel takes the rules of the lease firewall. A running daemon may have permissions
 /// that this command lacks.
-async fn lease_firewall(mode: LeaseFirewall, paths: &Paths, daemon: Option<u32>) -> Option<Finding> {
-    let post = Post::new(paths).ok().filter(|post| mode != LeaseFirewall::Off && post.program.is_file())?;
+async fn lease_firewall(mode: LeaseFirewall, paths: &Paths, daemon: Option<u32>) -> Option<DoctorFinding> {
+    let post =
+        FencerLaunch::new(paths).ok().filter(|post| mode != LeaseFirewall::Off && post.program.is_file())?;
     // With the environment it keeps its permissions.
     let test = Program::new(post.program).arg("test-firewall").keeping_environment();
     let error = match test.run(Duration::from_secs(5)).await {
@@ -281,7 +282,7 @@ async fn lease_firewall(mode: LeaseFirewall, paths: &Paths, daemon: Option<u32>)
     })
 }
 
-async fn examine_space(settings: &Settings) -> Vec<Finding> {
+async fn examine_space(settings: &Settings) -> Vec<DoctorFinding> {
     let of = settings.clone();
     let mut findings = match off_loop(move || Ok(places(&of))).await {
         Ok(findings) => findings,
@@ -291,7 +292,7 @@ async fn examine_space(settings: &Settings) -> Vec<Finding> {
     findings
 }
 
-fn places(settings: &Settings) -> Vec<Finding> {
+fn places(settings: &Settings) -> Vec<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
     let Some(above) = data.parent().filter(|above| above.is_dir()) else {
         return vec![warning(format!("{} does not exist yet, nor does the folder above it", data.display()))];
@@ -303,11 +304,11 @@ fn places(settings: &Settings) -> Vec<Finding> {
         ))];
     }
     let mut findings = Vec::new();
-    if !data_dir::are_near(&own.quarantine_dir.join("entry"), data) {
+    if !data_dir::same_file_system(&own.quarantine_dir.join("entry"), data) {
         findings.push(warning(format!(
             "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",
             own.quarantine_dir.display(),
-            Refusal::QuarantineElsewhere.remedy()
+            RemovalRefusal::QuarantineElsewhere.remedy()
         )));
     }
     findings.push(match data_dir::can_exchange(&settings.paths) {
@@ -323,7 +324,7 @@ fn places(settings: &Settings) -> Vec<Finding> {
     findings
 }
 
-fn room(settings: &Settings) -> io::Result<Finding> {
+fn room(settings: &Settings) -> io::Result<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
     let size = if data.exists() { list::size(data)?.0 } else { 0 };
     let (needed, free) =
@@ -344,9 +345,9 @@ fn room(settings: &Settings) -> io::Result<Finding> {
     )))
 }
 
-async fn snapshots(settings: &Settings) -> Finding {
+async fn snapshots(settings: &Settings) -> DoctorFinding {
     let own = &settings.postgres.matriarch;
-    let subject = Subject {
+    let subject = SnapshotSource {
         paths: settings.paths.clone(),
         quarantine: own.quarantine_dir.clone(),
         command: own.snapshot_command.clone(),
@@ -362,14 +363,14 @@ async fn snapshots(settings: &Settings) -> Finding {
     }
     let lacks = lacks.join("; ");
     match own.rewind {
-        Rewind::Snapshot => problem(format!(
+        RewindPolicy::Snapshot => problem(format!(
             "matriarch.rewind asks for snapshots, and no driver serves here ({lacks}): a former leader would stay out of service; \
              write matriarch.snapshot_command, or matriarch.rewind: capsule"
         )),
-        Rewind::WalBackup if own.snapshot_command.is_some() => {
+        RewindPolicy::WalBackup if own.snapshot_command.is_some() => {
             warning(format!("no snapshot is taken before a rewind ({lacks}): only the log is copied"))
         }
-        Rewind::WalBackup => fine("before a rewind the log is copied; snapshots cannot be taken here"),
-        Rewind::Never => fine("no server is ever rewound (matriarch.rewind: never)"),
+        RewindPolicy::WalBackup => fine("before a rewind the log is copied; snapshots cannot be taken here"),
+        RewindPolicy::Never => fine("no server is ever rewound (matriarch.rewind: never)"),
     }
 }

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, ensure};
 use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_ficlone, ioctl_getflags, ioctl_setflags, openat};
 
-use crate::data_dir::quarantine::Begun;
+use crate::data_dir::quarantine::UnfinishedEntry;
 use crate::data_dir::rename::{self, identity, nearest};
-use crate::data_dir::snapshot::{Driver, GLANCE, LONG, Snapshot, Subject, magic, tool};
+use crate::data_dir::snapshot::{DataDirSnapshot, GLANCE, LONG, SnapshotDriver, SnapshotSource, magic, tool};
 use crate::postgres::off_loop;
 
 /// The magic number of btrfs (`BTRFS_SUPER_MAGIC`).
@@ -29,10 +29,10 @@ pub(super) async fn probe(data_dir: &Path, quarantine: &Path) -> anyhow::Result<
     Ok(())
 }
 
-pub(super) async fn take(subject: &Subject) -> anyhow::Result<PathBuf> {
+pub(super) async fn take(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     let quarantine = subject.quarantine.clone();
     let begun = off_loop(move || {
-        let begun = Begun::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
+        let begun = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
         let begun = begun.map_err(io::Error::other)?;
         // The snapshot creates this directory itself.
         rename::remove_empty(begun.path()).map(|()| begun)
@@ -42,7 +42,7 @@ pub(super) async fn take(subject: &Subject) -> anyhow::Result<PathBuf> {
     snapshot.arg(&subject.paths.data_dir).arg(begun.path()).succeed(LONG).await?;
     let paths = subject.paths.clone();
     let kept = off_loop(move || {
-        begun.keep(&paths, Some(Snapshot::within(Driver::Subvolume))).map_err(io::Error::other)
+        begun.keep(&paths, Some(DataDirSnapshot::within(SnapshotDriver::Subvolume))).map_err(io::Error::other)
     });
     Ok(kept.await?)
 }
@@ -53,32 +53,35 @@ pub(super) async fn probe_reflink(data_dir: &Path, quarantine: &Path) -> anyhow:
     shared.context("files cannot share space between the data directory and the quarantine")
 }
 
-pub(super) async fn take_reflink(subject: &Subject) -> anyhow::Result<PathBuf> {
+pub(super) async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     // If the caller stops waiting, it may start the server. The copy is then discarded, because its
     // files may differ in time.
-    let given_up = GivenUp(Arc::new(AtomicBool::new(false)));
+    let given_up = CancelOnDrop(Arc::new(AtomicBool::new(false)));
     let (subject, told) = (subject.clone(), Arc::clone(&given_up.0));
     let copied = off_loop(move || copy(&subject, &told)).await;
     drop(given_up);
     Ok(copied?)
 }
 
-fn copy(subject: &Subject, given_up: &AtomicBool) -> io::Result<PathBuf> {
+fn copy(subject: &SnapshotSource, given_up: &AtomicBool) -> io::Result<PathBuf> {
     let data_dir = &subject.paths.data_dir;
-    let begun = Begun::new(&subject.quarantine, "snapshot", "data", "before a repair wrote over it");
+    let begun =
+        UnfinishedEntry::new(&subject.quarantine, "snapshot", "data", "before a repair wrote over it");
     let begun = begun.map_err(io::Error::other)?;
     copy_tree(data_dir, begun.path(), given_up)?;
     fs::set_permissions(begun.path(), fs::metadata(data_dir)?.permissions())?;
     if given_up.load(Ordering::SeqCst) {
         return Err(io::ErrorKind::Interrupted.into());
     }
-    begun.keep(&subject.paths, Some(Snapshot::within(Driver::Reflink))).map_err(io::Error::other)
+    begun
+        .keep(&subject.paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink)))
+        .map_err(io::Error::other)
 }
 
 /// Stops the copy when this is dropped, because the caller no longer waits for it.
-struct GivenUp(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for GivenUp {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }

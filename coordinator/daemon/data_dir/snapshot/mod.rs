@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::quarantine::record;
 use crate::data_dir::rename::nearest;
 use crate::data_dir::wal_backup::WalBackup;
-use crate::data_dir::{CustodyError, files, purge};
+use crate::data_dir::{DataDirError, files, purge};
 use crate::os::program::Program;
 use crate::postgres::files::write;
 use crate::postgres::paths::outside_links;
-use crate::postgres::unfinished::Work;
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, Stopped, off_loop};
 
 /// Time limit for checking a driver and for deleting a snapshot.
@@ -35,7 +35,7 @@ const CONTROL: &str = "global/pg_control";
 /// A method to take a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Driver {
+pub enum SnapshotDriver {
     /// The operator's command `matriarch.snapshot_command`.
     Command,
     /// A snapshot of the btrfs subvolume of the data directory.
@@ -45,11 +45,12 @@ pub enum Driver {
 }
 
 /// All drivers, in the order in which they are tried.
-const DRIVERS: [Driver; 3] = [Driver::Command, Driver::Subvolume, Driver::Reflink];
+const DRIVERS: [SnapshotDriver; 3] =
+    [SnapshotDriver::Command, SnapshotDriver::Subvolume, SnapshotDriver::Reflink];
 
 /// The directory of which a snapshot is taken, and the settings for it.
 #[derive(Debug, Clone)]
-pub struct Subject {
+pub struct SnapshotSource {
     /// Paths of the Postgres instance.
     pub paths: Paths,
     /// Path of the quarantine.
@@ -60,8 +61,8 @@ pub struct Subject {
 
 /// A snapshot, as recorded in the ticket of its entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Snapshot {
-    driver: Driver,
+pub struct DataDirSnapshot {
+    driver: SnapshotDriver,
     /// Name of the snapshot for its driver. `None` if the snapshot is in the entry itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
@@ -82,14 +83,14 @@ pub enum SnapshotError {
     #[error("{driver} failed: {source:#}")]
     Failed {
         /// The driver.
-        driver: Driver,
+        driver: SnapshotDriver,
         /// The cause.
         source: anyhow::Error,
     },
 }
 
 /// Checks all drivers and returns why each does not work here.
-pub async fn probe(subject: &Subject) -> Vec<(Driver, anyhow::Result<()>)> {
+pub async fn probe(subject: &SnapshotSource) -> Vec<(SnapshotDriver, anyhow::Result<()>)> {
     let mut found = Vec::new();
     for driver in DRIVERS {
         found.push((driver, driver.serves(subject).await));
@@ -103,9 +104,9 @@ pub async fn probe(subject: &Subject) -> Vec<(Driver, anyhow::Result<()>)> {
 /// # Errors
 /// Fails if no driver works or the driver fails.
 pub async fn take(
-    subject: &Subject,
+    subject: &SnapshotSource,
     stopped: &Stopped,
-    capsule: &WalBackup,
+    saved_wal: &WalBackup,
 ) -> Result<Option<PathBuf>, SnapshotError> {
     let failed = |driver| move |source| SnapshotError::Failed { driver, source };
     let mut lacks = Vec::new();
@@ -120,9 +121,11 @@ pub async fn take(
         let of = subject.clone();
         let known = off_loop(move || known(&of)).await.map_err(|error| failed(driver)(error.into()))?;
         return match known {
-            Known::HalfGone => Ok(None),
-            Known::Taken(entry) => Ok(Some(entry)),
-            Known::New => driver.take(subject, capsule).await.map(Some).map_err(failed(driver)),
+            StateBeforeSnapshot::HalfGone => Ok(None),
+            StateBeforeSnapshot::Taken(entry) => Ok(Some(entry)),
+            StateBeforeSnapshot::New => {
+                driver.take(subject, saved_wal).await.map(Some).map_err(failed(driver))
+            }
         };
     }
     Err(SnapshotError::NoDriver(lacks.join("; ")))
@@ -138,7 +141,7 @@ pub fn recovered(entry: &Path, paths: &Paths) -> io::Result<()> {
 }
 
 /// State of the directory before a snapshot is taken.
-enum Known {
+enum StateBeforeSnapshot {
     /// A rewind has begun to change the directory.
     HalfGone,
     /// This entry has a snapshot, and no server has run since then.
@@ -148,9 +151,9 @@ enum Known {
 }
 
 /// Compares control files: a server that has run since then has changed it.
-fn known(subject: &Subject) -> io::Result<Known> {
-    if Work::Rewind.read(&subject.paths)?.is_some_and(|mark| !mark.done) {
-        return Ok(Known::HalfGone);
+fn known(subject: &SnapshotSource) -> io::Result<StateBeforeSnapshot> {
+    if UnfinishedWork::Rewind.read(&subject.paths)?.is_some_and(|mark| !mark.done) {
+        return Ok(StateBeforeSnapshot::HalfGone);
     }
     let control = fs::read(subject.paths.data_dir.join(CONTROL))?;
     let shows = |file: PathBuf| fs::read(file).is_ok_and(|then| then == control);
@@ -159,15 +162,15 @@ fn known(subject: &Subject) -> io::Result<Known> {
         let is_kept = purge::read(&entry)
             .is_some_and(|ticket| ticket.done && ticket.snapshot.is_some_and(|snapshot| snapshot.taken));
         if is_kept && (shows(purge::held(&entry).join(CONTROL)) || shows(entry.join(RECOVERED))) {
-            return Ok(Known::Taken(entry));
+            return Ok(StateBeforeSnapshot::Taken(entry));
         }
     }
-    Ok(Known::New)
+    Ok(StateBeforeSnapshot::New)
 }
 
-impl Driver {
+impl SnapshotDriver {
     /// Checks if this driver can take a snapshot here.
-    async fn serves(self, subject: &Subject) -> anyhow::Result<()> {
+    async fn serves(self, subject: &SnapshotSource) -> anyhow::Result<()> {
         let data = &subject.paths.data_dir;
         if self != Self::Command && !outside_links(data)?.is_empty() {
             anyhow::bail!("tablespaces or the WAL lie outside of the data directory");
@@ -183,25 +186,26 @@ impl Driver {
     }
 
     /// Takes a snapshot. Returns its entry in the quarantine.
-    async fn take(self, subject: &Subject, capsule: &WalBackup) -> anyhow::Result<PathBuf> {
+    async fn take(self, subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
         match self {
             Self::Subvolume => inside::take(subject).await,
             Self::Reflink => inside::take_reflink(subject).await,
-            Self::Command => take_elsewhere(subject, capsule).await,
+            Self::Command => take_elsewhere(subject, saved_wal).await,
         }
     }
 }
 
 /// Takes a snapshot with the operator's command. Writes its name to the ticket first, so that it can
 /// be deleted after a crash.
-async fn take_elsewhere(subject: &Subject, capsule: &WalBackup) -> anyhow::Result<PathBuf> {
-    let entry = capsule.directory().to_owned();
+async fn take_elsewhere(subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
+    let entry = saved_wal.directory().to_owned();
     // Delete what an interrupted attempt left.
     let of = entry.clone();
     off_loop(move || clear(&of).map_err(io::Error::other)).await?;
     let name = format!("matriarch-{}", entry.file_name().unwrap_or_default().to_string_lossy());
     let command = subject.command.clone();
-    let begun = Snapshot { driver: Driver::Command, name: Some(name.clone()), command, taken: false };
+    let begun =
+        DataDirSnapshot { driver: SnapshotDriver::Command, name: Some(name.clone()), command, taken: false };
     let (of, noted) = (entry.clone(), begun.clone());
     off_loop(move || note(&of, Some(noted)).map_err(io::Error::other)).await?;
     let taken = elsewhere::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
@@ -211,13 +215,13 @@ async fn take_elsewhere(subject: &Subject, capsule: &WalBackup) -> anyhow::Resul
         let _ = off_loop(move || clear(&of).map_err(io::Error::other)).await;
         return Err(error);
     }
-    let whole = Snapshot { taken: true, ..begun };
+    let whole = DataDirSnapshot { taken: true, ..begun };
     off_loop(move || note(&of, Some(whole)).map_err(io::Error::other)).await?;
     Ok(entry)
 }
 
 /// Deletes the remains of an incomplete snapshot.
-fn clear(entry: &Path) -> Result<(), CustodyError> {
+fn clear(entry: &Path) -> Result<(), DataDirError> {
     match purge::read(entry).and_then(|ticket| ticket.snapshot) {
         Some(snapshot) if !snapshot.taken => {
             snapshot.release()?;
@@ -227,20 +231,20 @@ fn clear(entry: &Path) -> Result<(), CustodyError> {
     }
 }
 
-fn note(entry: &Path, snapshot: Option<Snapshot>) -> Result<(), CustodyError> {
-    let ticket = purge::read(entry).ok_or(CustodyError::NotOurs { path: entry.to_owned() })?;
+fn note(entry: &Path, snapshot: Option<DataDirSnapshot>) -> Result<(), DataDirError> {
+    let ticket = purge::read(entry).ok_or(DataDirError::NotOurs { path: entry.to_owned() })?;
     record(entry, &super::quarantine::Ticket { snapshot, ..ticket })
 }
 
-impl Snapshot {
+impl DataDirSnapshot {
     /// Describes a snapshot that is in its entry.
-    fn within(driver: Driver) -> Self {
+    fn within(driver: SnapshotDriver) -> Self {
         Self { driver, name: None, command: None, taken: true }
     }
 
     /// Deletes a snapshot outside of its entry. This blocks, so call it outside of the async
     /// threads.
-    pub(super) fn release(&self) -> Result<(), CustodyError> {
+    pub(super) fn release(&self) -> Result<(), DataDirError> {
         let Some(name) = &self.name else { return Ok(()) };
         let freed = tokio::runtime::Handle::try_current().map_err(io::Error::other).and_then(|runtime| {
             let freed = runtime.block_on(elsewhere::free(self.command.as_deref(), name));
@@ -250,7 +254,7 @@ impl Snapshot {
     }
 }
 
-impl std::fmt::Display for Driver {
+impl std::fmt::Display for SnapshotDriver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Command => "matriarch.snapshot_command",
@@ -276,47 +280,47 @@ fn tool(name: &str) -> Program {
 mod tests {
     use super::*;
     use crate::data_dir::list;
-    use crate::data_dir::quarantine::Begun;
+    use crate::data_dir::quarantine::UnfinishedEntry;
     use crate::data_dir::tests::directory;
-    use crate::postgres::unfinished::Mark;
+    use crate::postgres::unfinished::UnfinishedMark;
 
-    fn subject(paths: &Paths) -> Subject {
-        Subject { paths: paths.clone(), quarantine: paths.beside(".quarantine"), command: None }
+    fn subject(paths: &Paths) -> SnapshotSource {
+        SnapshotSource { paths: paths.clone(), quarantine: paths.beside(".quarantine"), command: None }
     }
 
     /// Creates an entry with a complete copy of the control file.
     fn kept(paths: &Paths) -> PathBuf {
-        let begun = Begun::new(&paths.beside(".quarantine"), "snapshot", "data", "a test").unwrap();
+        let begun = UnfinishedEntry::new(&paths.beside(".quarantine"), "snapshot", "data", "a test").unwrap();
         fs::create_dir(begun.path().join("global")).unwrap();
         fs::copy(paths.data_dir.join(CONTROL), begun.path().join(CONTROL)).unwrap();
-        begun.keep(paths, Some(Snapshot::within(Driver::Reflink))).unwrap()
+        begun.keep(paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink))).unwrap()
     }
 
     #[test]
-    fn what_nothing_has_run_on_since_needs_no_second_one() {
+    fn an_unchanged_directory_needs_no_second_snapshot() {
         let (_dir, paths) = directory();
         let of = subject(&paths);
         fs::create_dir(&of.quarantine).unwrap();
-        assert!(matches!(known(&of).unwrap(), Known::New));
+        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::New));
         let entry = kept(&paths);
         assert_eq!(list::list(&of.quarantine).unwrap()[0].kind, "snapshot");
-        assert!(matches!(known(&of).unwrap(), Known::Taken(found) if found == entry));
+        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::Taken(found) if found == entry));
         let control = paths.data_dir.join(CONTROL);
         let changed = [fs::read(&control).unwrap(), vec![1]].concat();
         fs::write(&control, changed).unwrap();
-        assert!(matches!(known(&of).unwrap(), Known::New), "a server ran");
+        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::New), "a server ran");
         recovered(&entry, &paths).unwrap();
-        assert!(matches!(known(&of).unwrap(), Known::Taken(_)), "only crash recovery did");
-        let mark = Mark { what: "a rewind".into(), ..Mark::default() };
-        Work::Rewind.mark(&paths, &mark).unwrap();
-        assert!(matches!(known(&of).unwrap(), Known::HalfGone));
+        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::Taken(_)), "only crash recovery did");
+        let mark = UnfinishedMark { what: "a rewind".into(), ..UnfinishedMark::default() };
+        UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
+        assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::HalfGone));
     }
 
     #[test]
-    fn what_was_interrupted_is_never_whole_and_goes() {
+    fn an_interrupted_snapshot_is_removed() {
         let (_dir, paths) = directory();
         let quarantine = paths.beside(".quarantine");
-        let begun = Begun::new(&quarantine, "snapshot", "data", "a test").unwrap();
+        let begun = UnfinishedEntry::new(&quarantine, "snapshot", "data", "a test").unwrap();
         fs::write(begun.path().join("PG_VERSION"), "17").unwrap();
         let kind = || list::list(&quarantine).unwrap().first().map(|found| found.kind);
         assert_eq!(kind(), Some("copying"));
@@ -339,13 +343,13 @@ mod tests {
         // Run the script with `sh`: a process that another test forked may still have it open for
         // writing.
         let line = format!("sh {} -v", script.display());
-        let of = Subject { command: Some(line.clone()), ..subject(&paths) };
-        let serves = |found: Vec<(Driver, anyhow::Result<()>)>| {
-            found.iter().any(|(by, it)| *by == Driver::Command && it.is_ok())
+        let of = SnapshotSource { command: Some(line.clone()), ..subject(&paths) };
+        let serves = |found: Vec<(SnapshotDriver, anyhow::Result<()>)>| {
+            found.iter().any(|(by, it)| *by == SnapshotDriver::Command && it.is_ok())
         };
         assert!(serves(probe(&of).await) && !serves(probe(&subject(&paths)).await));
-        let snapshot = Snapshot {
-            driver: Driver::Command,
+        let snapshot = DataDirSnapshot {
+            driver: SnapshotDriver::Command,
             name: Some("matriarch-x".into()),
             command: Some(line),
             taken: true,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use config::LeaseFirewall;
 use dcs::Moment;
-use fencing::protocol::{Filter, FirewallState, Order, Report};
+use fencing::protocol::{FencerCommand, FencerReport, FirewallPort, FirewallState};
 
-use crate::lease::fencer::{CONFIRM, Fence, State, Unguarded};
+use crate::lease::fencer::{CONFIRM, FencerClient, FencerClientState, Unguarded};
 use crate::settings::Settings;
 
 /// How often a required firewall that failed is tested again.
@@ -21,24 +21,24 @@ pub const UNPROTECTED: &str = "if the daemon and the fencer are frozen, clients 
 
 /// The configured firewall.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedFirewall {
     /// The port to close.
-    pub filter: Filter,
+    pub filter: FirewallPort,
     /// True if Postgres must not accept writes without the firewall.
     pub required: bool,
 }
 
 /// Returns the firewall for the server in `settings`.
-pub fn wanted(settings: &Settings) -> Wanted {
+pub fn wanted(settings: &Settings) -> WantedFirewall {
     let (node, (listen, port)) = (&settings.node, settings.server.listens());
     let mode = node.matriarch.lease_firewall;
-    let filter = Filter {
+    let filter = FirewallPort {
         wanted: mode != LeaseFirewall::Off,
         table: table(&node.scope, node.name.as_str()),
         port,
         addresses: addresses(listen),
     };
-    Wanted { filter, required: mode == LeaseFirewall::Required }
+    WantedFirewall { filter, required: mode == LeaseFirewall::Required }
 }
 
 /// The name of the table of this member. Other characters than those that `nft` reads in a name
@@ -70,9 +70,9 @@ fn addresses(listen: &[String]) -> Vec<IpAddr> {
     parsed.collect::<Option<Vec<_>>>().unwrap_or_default().concat()
 }
 
-impl Fence {
+impl FencerClient {
     /// Sets the port that the fencer protects while it is armed.
-    pub fn set_firewall(&self, wanted: Wanted) {
+    pub fn set_firewall(&self, wanted: WantedFirewall) {
         let mut state = self.state();
         let failed = matches!(self.firewall(), FirewallState::Failed(_));
         let again = wanted.required && failed && Moment::now().since(state.tested) >= AGAIN;
@@ -86,8 +86,9 @@ impl Fence {
     pub async fn test_firewall(&self, patience: Duration) {
         if self.state().firewall.as_ref().is_some_and(|wanted| wanted.required) {
             let mut reports = self.reports.subscribe();
-            let tested =
-                |report: &Option<Report>| report.is_some_and(|report| report.firewall != FirewallState::Off);
+            let tested = |report: &Option<FencerReport>| {
+                report.is_some_and(|report| report.firewall != FirewallState::Off)
+            };
             let _ = tokio::time::timeout(patience, reports.wait_for(tested)).await;
         }
     }
@@ -145,10 +146,10 @@ impl Fence {
     }
 }
 
-impl State {
+impl FencerClientState {
     pub(super) fn send_firewall(&mut self) {
         if let Some(wanted) = &self.firewall {
-            self.send(&Order::Firewall(wanted.filter.clone()), false);
+            self.send(&FencerCommand::Firewall(wanted.filter.clone()), false);
             self.tested = Moment::now();
         }
     }

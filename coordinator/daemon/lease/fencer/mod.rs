@@ -1,6 +1,6 @@
 //! Connects the daemon to the fencer, a separate process that kills Postgres when the lease
 //! expires. Sending never blocks: if the fencer misses a new deadline, the older one applies.
-//! Before Postgres may accept writes, [`Fence::confirm`] must succeed.
+//! Before Postgres may accept writes, [`FencerClient::confirm`] must succeed.
 
 pub mod firewall;
 pub mod rest_port;
@@ -12,37 +12,37 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::status::{Guard, Kill};
+use api::status::{FencerKill, FencerStatus};
 use dcs::{Epoch, Moment};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::sync::{Notify, watch};
 
 use fencing::deadline::{Deadline, Now};
-use fencing::last_kill::Fired;
-use fencing::process_table::Home;
-use fencing::protocol::{FirewallState, Order, Report, Watch};
+use fencing::last_kill::LastKill;
+use fencing::process_table::DataDirIdentity;
+use fencing::protocol::{FencerCommand, FencerReport, FirewallState, WatchdogState};
 
 /// Time limit for the fencer to confirm an order.
 const CONFIRM: Duration = Duration::from_secs(1);
 
 /// The connection to the fencer, and its last state.
 #[derive(Debug)]
-pub struct Fence {
-    state: Mutex<State>,
+pub struct FencerClient {
+    state: Mutex<FencerClientState>,
     /// The last report of the connected fencer. `None` if there is no connection.
-    reports: watch::Sender<Option<Report>>,
+    reports: watch::Sender<Option<FencerReport>>,
     /// Wakes the supervisor after an order, because an answer is expected.
     ordered: Notify,
-    fired: Mutex<Option<Fired>>,
+    fired: Mutex<Option<LastKill>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FencerClientState {
     link: Option<OwnedFd>,
     /// Number of the last order.
     number: u64,
     /// The instance that the fencer must kill at the deadline. `None` if it is disarmed.
-    wanted: Option<Arc<Home>>,
+    wanted: Option<Arc<DataDirIdentity>>,
     /// True if the connected fencer received our current order. Before that, it may still be armed
     /// by a previous daemon.
     told: bool,
@@ -54,12 +54,12 @@ struct State {
     postmaster: Option<(u32, OwnedFd)>,
     /// The port of the REST server, which the fencer keeps for the next daemon.
     rest_port: Option<OwnedFd>,
-    watch: Option<watchdog::Wanted>,
-    firewall: Option<firewall::Wanted>,
+    watch: Option<watchdog::WantedWatchdog>,
+    firewall: Option<firewall::WantedFirewall>,
     /// The last time that the settings of the firewall were sent.
     tested: Moment,
     /// The last time that a required watchdog could not be used, and the reason.
-    refused: Option<(Moment, Watch)>,
+    refused: Option<(Moment, WatchdogState)>,
     /// The last reasons that were logged.
     complained: Option<String>,
 }
@@ -78,17 +78,17 @@ pub enum Unguarded {
     Unwatched(String),
 }
 
-impl Default for Fence {
+impl Default for FencerClient {
     fn default() -> Self {
         let (state, reports) = (Mutex::default(), watch::Sender::new(None));
         Self { state, reports, ordered: Notify::new(), fired: Mutex::default() }
     }
 }
 
-impl Fence {
+impl FencerClient {
     /// Arms the fencer for the instance that `wanted` returns, or disarms it. Returns the number of
-    /// the order. If `afresh`, sends the order even if nothing changed.
-    pub fn fit(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<Home>>) -> u64 {
+    /// the order. If `restart_checks`, sends the order even if nothing changed.
+    pub fn fit(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
         let mut state = self.state();
         let wanted = wanted();
         if afresh || !state.told || wanted.is_some() != state.wanted.is_some() {
@@ -115,7 +115,7 @@ impl Fence {
         state.latest = Some(latest);
         if state.wanted.is_some() {
             state.number += 1;
-            state.send(&Order::Extend { number: state.number, deadline: latest }, false);
+            state.send(&FencerCommand::Extend { number: state.number, deadline: latest }, false);
             // The answer shows that the fencer still works.
             self.ordered.notify_one();
         }
@@ -141,11 +141,11 @@ impl Fence {
             state.latest = state.latest.map(|latest| latest.no_later_than(bound));
             state.number += 1;
             state.bounded = state.number;
-            state.send(&Order::Bound { number: state.number, deadline: bound }, false);
+            state.send(&FencerCommand::Bound { number: state.number, deadline: bound }, false);
             self.ordered.notify_one();
             state.number
         };
-        let heard = |report: &Option<Report>| report.is_none_or(|report| report.number >= number);
+        let heard = |report: &Option<FencerReport>| report.is_none_or(|report| report.number >= number);
         let settled = tokio::time::timeout(2 * CONFIRM, reports.wait_for(heard)).await;
         settled.map_err(|_| Unguarded::Unbound)?.map_err(|_| Unguarded::Unbound).map(drop)
     }
@@ -164,7 +164,7 @@ impl Fence {
         // Without a pidfd, the fencer searches for the process.
         state.postmaster = handle().ok().map(|handle| (pid, handle));
         if state.wanted.is_some() {
-            state.send(&Order::Cover, true);
+            state.send(&FencerCommand::Cover, true);
         }
     }
 
@@ -183,18 +183,21 @@ impl Fence {
     /// active.
     pub async fn confirm(&self, number: u64) -> Result<(), Unguarded> {
         let mut reports = self.reports.subscribe();
-        let armed =
-            |report: &Option<Report>| report.is_some_and(|report| report.armed && report.number >= number);
+        let armed = |report: &Option<FencerReport>| {
+            report.is_some_and(|report| report.armed && report.number >= number)
+        };
         let confirmed = tokio::time::timeout(CONFIRM, reports.wait_for(armed)).await;
         confirmed.map_err(|_| Unguarded::Unarmed)?.map_err(|_| Unguarded::Unarmed)?;
         self.confirm_firewall().await?;
         let required =
             self.state().watch.as_ref().filter(|wanted| wanted.required).map(|wanted| wanted.patience);
         let Some(patience) = required else { return Ok(()) };
-        let settled = |report: &Option<Report>| report.is_some_and(|report| report.watch != Watch::Off);
+        let settled =
+            |report: &Option<FencerReport>| report.is_some_and(|report| report.watch != WatchdogState::Off);
         // If the watchdog is still off after this time, that is checked below.
         let _ = tokio::time::timeout(CONFIRM + patience, reports.wait_for(settled)).await;
-        let active = self.reports.borrow().is_some_and(|report| matches!(report.watch, Watch::Active(_)));
+        let active =
+            self.reports.borrow().is_some_and(|report| matches!(report.watch, WatchdogState::Active(_)));
         if active {
             return Ok(());
         }
@@ -205,16 +208,16 @@ impl Fence {
     }
 
     /// Returns the state of the fencer for the REST API.
-    pub fn guard(&self) -> Guard {
+    pub fn guard(&self) -> FencerStatus {
         let report = *self.reports.borrow();
-        let last = (*self.fired()).map(|fired| Kill {
+        let last = (*self.fired()).map(|fired| FencerKill {
             at: fired.at,
             processes: fired.processes,
             signalled: Duration::from_micros(fired.signalled_us),
             gone: Duration::from_micros(fired.gone_us),
         });
         let said = report.unwrap_or_default();
-        Guard {
+        FencerStatus {
             running: report.is_some(),
             armed: said.armed,
             woke: Duration::from_nanos(said.woke),
@@ -222,7 +225,7 @@ impl Fence {
             kills: said.kills,
             last,
             watchdog: match said.watch {
-                Watch::Active(seconds) => Some(Duration::from_secs(seconds)),
+                WatchdogState::Active(seconds) => Some(Duration::from_secs(seconds)),
                 _ => None,
             },
             firewall: said.firewall == FirewallState::Active,
@@ -230,7 +233,7 @@ impl Fence {
     }
 
     /// The last known kill at a deadline.
-    fn fired(&self) -> MutexGuard<'_, Option<Fired>> {
+    fn fired(&self) -> MutexGuard<'_, Option<LastKill>> {
         self.fired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -246,7 +249,7 @@ impl Fence {
 
     /// Connects to a fencer and sends it the current order. If a previous daemon armed it and we
     /// have no order, it stays armed.
-    fn connect(&self, link: OwnedFd, report: Report) {
+    fn connect(&self, link: OwnedFd, report: FencerReport) {
         let mut state = self.state();
         self.reports.send_replace(Some(report));
         state.link = Some(link);
@@ -257,7 +260,7 @@ impl Fence {
         if let Some(deadline) = state.latest.filter(|latest| report.armed && report.until > latest.boot) {
             state.number += 1;
             state.bounded = state.number;
-            state.send(&Order::Bound { number: state.number, deadline }, false);
+            state.send(&FencerCommand::Bound { number: state.number, deadline }, false);
         }
         if state.wanted.is_some() {
             state.number += 1;
@@ -266,7 +269,7 @@ impl Fence {
     }
 
     /// Returns true if the fencer has not answered the last order yet.
-    fn awaits(&self, last: &Report) -> bool {
+    fn awaits(&self, last: &FencerReport) -> bool {
         let state = self.state();
         last.number < if state.told { state.number } else { state.bounded }
     }
@@ -277,29 +280,29 @@ impl Fence {
         self.reports.send_replace(None);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FencerClientState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl FencerClientState {
     /// Sends the current order.
     fn order(&mut self) {
         self.told = self.link.is_some();
         match self.wanted.clone() {
             Some(home) => self.send(&self.arming(&home), true),
-            None => self.send(&Order::Disarm { number: self.number }, false),
+            None => self.send(&FencerCommand::Disarm { number: self.number }, false),
         }
     }
 
-    fn arming(&self, home: &Home) -> Order {
+    fn arming(&self, home: &DataDirIdentity) -> FencerCommand {
         let now = Now::read();
         let deadline = self.latest.filter(|latest| !latest.passed(now));
         let deadline = deadline.unwrap_or_else(|| Deadline::grace(self.grace, now));
-        Order::Arm { number: self.number, deadline, home: home.clone() }
+        FencerCommand::Arm { number: self.number, deadline, home: home.clone() }
     }
 
-    fn send(&self, order: &Order, with_postmaster: bool) {
+    fn send(&self, order: &FencerCommand, with_postmaster: bool) {
         if let Some(link) = &self.link {
             let postmaster = self.postmaster.as_ref().filter(|_| with_postmaster);
             say(link, order, postmaster.map(|(_, handle)| handle));
@@ -308,14 +311,14 @@ impl State {
 
     fn send_rest_port(&self) {
         if let Some(link) = &self.link {
-            say(link, &Order::RestPort, self.rest_port.as_ref());
+            say(link, &FencerCommand::RestPort, self.rest_port.as_ref());
         }
     }
 }
 
 /// Sends a message without blocking. If it is lost, the older deadline stays, or the order is not
 /// confirmed.
-fn say(link: &OwnedFd, order: &Order, attached: Option<&OwnedFd>) {
+fn say(link: &OwnedFd, order: &FencerCommand, attached: Option<&OwnedFd>) {
     let message = order.encode();
     let message = [std::io::IoSlice::new(&message)];
     let handles: Vec<_> = attached.iter().map(|handle| handle.as_fd()).collect();
@@ -330,14 +333,14 @@ fn say(link: &OwnedFd, order: &Order, attached: Option<&OwnedFd>) {
 
 /// What is needed to start a fencer.
 #[derive(Debug, Clone)]
-pub struct Post {
+pub struct FencerLaunch {
     /// Path of its program, in the same folder as the daemon.
     pub program: PathBuf,
     /// Folder for its socket and the record of the last kill.
     pub folder: PathBuf,
 }
 
-impl Post {
+impl FencerLaunch {
     /// Uses the folder of the running program, and a folder beside the data directory.
     ///
     /// # Errors

@@ -5,17 +5,17 @@ use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::TcpListener;
 
-use fencing::protocol::{LARGEST, Order};
+use fencing::protocol::{FencerCommand, LARGEST};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recvmsg, send};
 
-use crate::lease::fencer::{Post, supervisor};
+use crate::lease::fencer::{FencerLaunch, supervisor};
 
 /// Time limit for the fencer's answer, in nanoseconds.
 const ANSWER: i64 = 300_000_000;
 
 /// Returns the port. `None` if no daemon ran here a moment ago.
-pub fn former(post: &Post) -> Option<TcpListener> {
+pub fn former(post: &FencerLaunch) -> Option<TcpListener> {
     let answered = ask(post);
     answered.unwrap_or_else(|error| {
         tracing::warn!("the REST port of the daemon before is not taken over: {error}");
@@ -23,9 +23,9 @@ pub fn former(post: &Post) -> Option<TcpListener> {
     })
 }
 
-fn ask(post: &Post) -> io::Result<Option<TcpListener>> {
+fn ask(post: &FencerLaunch) -> io::Result<Option<TcpListener>> {
     let Some(link) = supervisor::reach(post)? else { return Ok(None) };
-    send(&link.socket, &Order::RestPort.encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
+    send(&link.socket, &FencerCommand::RestPort.encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
     let limit = Timespec { tv_sec: 0, tv_nsec: ANSWER };
     if poll(&mut [PollFd::new(&link.socket, PollFlags::IN)], Some(&limit))? == 0 {
         return Err(io::ErrorKind::TimedOut.into());

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dcs::Moment;
-use fencing::last_kill::{FILE, Fired};
-use fencing::protocol::{LARGEST, NONCE, NONCE_FILE, Order, Report, SOCKET};
+use fencing::last_kill::{FILE, LastKill};
+use fencing::protocol::{FencerCommand, FencerReport, LARGEST, NONCE, NONCE_FILE, SOCKET};
 use fencing::test_faults;
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
@@ -24,8 +24,8 @@ use rustix::process::Signal;
 use tokio::net::UnixDatagram;
 use tokio::sync::{oneshot, watch};
 
-use crate::lease::fencer::{Fence, Post};
-use crate::lease::{Flags, LeaseState, chain};
+use crate::lease::fencer::{FencerClient, FencerLaunch};
+use crate::lease::{LeaseFlags, LeaseState, chain};
 use crate::os::program::Program;
 use crate::os::program::pidfd::Pidfd;
 
@@ -48,18 +48,18 @@ const TOLD: &str = "told";
 const AGAIN: Duration = Duration::from_millis(200);
 
 /// A connected fencer that has sent its first report.
-struct Companion {
+struct ConnectedFencer {
     /// Socket for orders.
     ear: OwnedFd,
     /// Socket for reports.
     mouth: UnixDatagram,
     process: Pidfd,
-    report: Report,
+    report: FencerReport,
 }
 
 /// Keeps a fencer running until the lease thread ends. First tries to connect to that of a previous
 /// daemon.
-pub async fn keep(flags: Arc<Flags>, state: Arc<watch::Sender<LeaseState>>, post: Post) {
+pub async fn keep(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseState>>, post: FencerLaunch) {
     let fence = &flags.fence;
     if let Some(fired) = last_kill(&post).await {
         if is_news(&post, &fired).await {
@@ -71,9 +71,9 @@ pub async fn keep(flags: Arc<Flags>, state: Arc<watch::Sender<LeaseState>>, post
     loop {
         let lost = Moment::now();
         let mut patience = FIRST_WORD;
-        let companion = loop {
+        let connected = loop {
             match get(&flags, &post, std::mem::take(&mut inherits), patience).await {
-                Ok(companion) => break companion,
+                Ok(connected) => break connected,
                 Err(error) => {
                     let known = state.borrow().unguarded.is_some();
                     if known || Moment::now().since(lost) >= SILENCE {
@@ -84,13 +84,13 @@ pub async fn keep(flags: Arc<Flags>, state: Arc<watch::Sender<LeaseState>>, post
                 }
             }
         };
-        fence.connect(companion.ear, companion.report);
-        greet(&companion.report);
+        fence.connect(connected.ear, connected.report);
+        greet(&connected.report);
         complain(&state, None);
         let began = Moment::now();
-        let why = listen(fence, &post, &companion.mouth, companion.report).await;
+        let why = listen(fence, &post, &connected.mouth, connected.report).await;
         // Kill the old fencer: if it was only suspended, it could wake up with an old deadline.
-        let _ = companion.process.signal(Signal::KILL);
+        let _ = connected.process.signal(Signal::KILL);
         fence.disconnect();
         tracing::error!("matriarch-fencer {why}: another one is started");
         if Moment::now().since(began) < SILENCE {
@@ -101,33 +101,33 @@ pub async fn keep(flags: Arc<Flags>, state: Arc<watch::Sender<LeaseState>>, post
 
 /// Connects to the fencer of a previous daemon, or starts a new one. Waits for its first report.
 async fn get(
-    flags: &Arc<Flags>,
-    post: &Post,
+    flags: &Arc<LeaseFlags>,
+    post: &FencerLaunch,
     inherits: bool,
     patience: Duration,
-) -> Result<Companion, OpenError> {
+) -> Result<ConnectedFencer, FencerStartError> {
     let of = post.clone();
     at_a_distance(move || folder(&of)).await?;
     if inherits {
         let of = post.clone();
-        match at_a_distance(move || succeed(&of).map_err(OpenError::Start)).await {
+        match at_a_distance(move || succeed(&of).map_err(FencerStartError::Start)).await {
             Ok(None) => {}
             Ok(Some(link)) => match meet(link, patience).await {
-                Ok(companion) => {
+                Ok(connected) => {
                     tracing::info!("took over the fencer of the daemon before");
-                    return Ok(companion);
+                    return Ok(connected);
                 }
                 Err(error) => tracing::warn!("the fencer of the daemon before is not taken over: {error}"),
             },
             Err(error) => tracing::warn!("the fencer of the daemon before cannot be asked: {error}"),
         }
     }
-    meet(start_in_time(flags, post).await?, patience).await.map_err(OpenError::Start)
+    meet(start_in_time(flags, post).await?, patience).await.map_err(FencerStartError::Start)
 }
 
 /// Starts a new fencer. Kills it if it starts too late: another one is then started, and the late
 /// one would get no new deadlines and kill a healthy Postgres.
-async fn start_in_time(flags: &Arc<Flags>, post: &Post) -> Result<Link, OpenError> {
+async fn start_in_time(flags: &Arc<LeaseFlags>, post: &FencerLaunch) -> Result<FencerLink, FencerStartError> {
     let (of, flags) = (post.clone(), Arc::clone(flags));
     let (give, mut given) = oneshot::channel();
     let started = at_a_distance(move || {
@@ -141,27 +141,27 @@ async fn start_in_time(flags: &Arc<Flags>, post: &Post) -> Result<Link, OpenErro
     given.close();
     given.try_recv().map_err(|error| match started {
         Err(why) => why,
-        Ok(()) => OpenError::Start(io::Error::other(error)),
+        Ok(()) => FencerStartError::Start(io::Error::other(error)),
     })
 }
 
 /// Runs file operations in another thread, so that a disk that hangs does not delay renewals.
 async fn at_a_distance<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
-) -> Result<T, OpenError> {
+    work: impl FnOnce() -> Result<T, FencerStartError> + Send + 'static,
+) -> Result<T, FencerStartError> {
     match tokio::time::timeout(SILENCE, tokio::task::spawn_blocking(work)).await {
         Ok(Ok(done)) => done,
-        Ok(Err(error)) => Err(OpenError::Start(io::Error::other(error))),
-        Err(_) => {
-            Err(OpenError::Start(io::Error::other(format!("the disk has not answered for {SILENCE:?}"))))
-        }
+        Ok(Err(error)) => Err(FencerStartError::Start(io::Error::other(error))),
+        Err(_) => Err(FencerStartError::Start(io::Error::other(format!(
+            "the disk has not answered for {SILENCE:?}"
+        )))),
     }
 }
 
 /// Waits for the first report. Kills a fencer that sends none, because it would also not read
 /// orders.
-async fn meet(link: Link, patience: Duration) -> io::Result<Companion> {
-    let Link { socket, process } = link;
+async fn meet(link: FencerLink, patience: Duration) -> io::Result<ConnectedFencer> {
+    let FencerLink { socket, process } = link;
     let ear = socket.try_clone()?;
     let plain = Plain::from(socket);
     plain.set_nonblocking(true)?;
@@ -169,9 +169,9 @@ async fn meet(link: Link, patience: Duration) -> io::Result<Companion> {
     let mut buffer = vec![0; LARGEST];
     match tokio::time::timeout(patience, mouth.recv(&mut buffer)).await {
         Ok(said) => {
-            let report = buffer.get(..said?).and_then(Report::decode);
+            let report = buffer.get(..said?).and_then(FencerReport::decode);
             let report = report.ok_or_else(|| io::Error::other("it ended the conversation"))?;
-            Ok(Companion { ear, mouth, process, report })
+            Ok(ConnectedFencer { ear, mouth, process, report })
         }
         Err(_) => {
             let _ = process.signal(Signal::KILL);
@@ -181,7 +181,12 @@ async fn meet(link: Link, patience: Duration) -> io::Result<Companion> {
 }
 
 /// Reads reports until the fencer ends or does not answer. Returns the reason.
-async fn listen(fence: &Fence, post: &Post, mouth: &UnixDatagram, mut last: Report) -> &'static str {
+async fn listen(
+    fence: &FencerClient,
+    post: &FencerLaunch,
+    mouth: &UnixDatagram,
+    mut last: FencerReport,
+) -> &'static str {
     let mut buffer = vec![0; LARGEST];
     let mut heard = Moment::now();
     loop {
@@ -207,7 +212,7 @@ async fn listen(fence: &Fence, post: &Post, mouth: &UnixDatagram, mut last: Repo
             }
         };
         let Ok(said @ 1..) = said else { return "has ended" };
-        let Some(report) = buffer.get(..said).and_then(Report::decode) else { continue };
+        let Some(report) = buffer.get(..said).and_then(FencerReport::decode) else { continue };
         heard = Moment::now();
         fence.note(last.watch, report.watch);
         fence.note_firewall(last.firewall, report.firewall);
@@ -247,7 +252,7 @@ fn complain(state: &watch::Sender<LeaseState>, why: Option<String>) {
     });
 }
 
-fn greet(report: &Report) {
+fn greet(report: &FencerReport) {
     let lacks = [
         (report.locked, "memory that stays (LimitMEMLOCK, or CAP_IPC_LOCK)"),
         (report.realtime, "real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)"),
@@ -261,19 +266,19 @@ fn greet(report: &Report) {
     tracing::info!("matriarch-fencer is there (process {}){lacks}", report.pid);
 }
 
-async fn last_kill(post: &Post) -> Option<Fired> {
+async fn last_kill(post: &FencerLaunch) -> Option<LastKill> {
     let file = post.folder.join(FILE);
-    let read = at_a_distance(move || fs::read(file).map_err(OpenError::Start)).await;
+    let read = at_a_distance(move || fs::read(file).map_err(FencerStartError::Start)).await;
     serde_json::from_slice(&read.ok()?).ok()
 }
 
 /// Returns true if no daemon has logged this kill yet. A daemon that logs it leaves a note beside
 /// the record.
-async fn is_news(post: &Post, fired: &Fired) -> bool {
+async fn is_news(post: &FencerLaunch, fired: &LastKill) -> bool {
     let (note, at) = (post.folder.join(TOLD), fired.at.to_string());
     let known = at_a_distance(move || {
         let known = fs::read_to_string(&note).is_ok_and(|told| told == at);
-        fs::write(&note, at).map_err(OpenError::Start)?;
+        fs::write(&note, at).map_err(FencerStartError::Start)?;
         Ok(known)
     });
     // If the note cannot be read, log the kill again.
@@ -281,7 +286,7 @@ async fn is_news(post: &Post, fired: &Fired) -> bool {
 }
 
 /// Describes the record of a kill.
-fn told(fired: &Fired) -> String {
+fn told(fired: &LastKill) -> String {
     let at = i64::try_from(fired.at).ok().and_then(|at| jiff::Timestamp::from_second(at).ok());
     format!(
         "the fencer killed every process of the instance at the hard deadline of the lease, since Postgres might still \
@@ -291,7 +296,7 @@ fn told(fired: &Fired) -> String {
     )
 }
 
-fn shot(report: &Report) -> String {
+fn shot(report: &FencerReport) -> String {
     let millis = |nanos: u64| Duration::from_nanos(nanos).as_secs_f64() * 1e3;
     format!(
         "the fencer killed the instance: the leader lease had run out and Postgres might still have taken writes. Every \
@@ -303,7 +308,7 @@ fn shot(report: &Report) -> String {
 
 /// Why there is no fencer.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum FencerStartError {
     /// The program is missing.
     #[error("there is no {0}: install matriarch-fencer in the same folder as matriarch")]
     NoProgram(String),
@@ -325,7 +330,7 @@ pub enum OpenError {
 
 /// A connection to a fencer.
 #[derive(Debug)]
-pub struct Link {
+pub struct FencerLink {
     /// The socket for orders and reports.
     pub socket: OwnedFd,
     /// The process of the fencer.
@@ -333,8 +338,8 @@ pub struct Link {
 }
 
 /// Creates the working folder. Only its owner can enter it.
-pub fn folder(post: &Post) -> Result<(), OpenError> {
-    let failed = |source| OpenError::Folder { folder: post.folder.display().to_string(), source };
+pub fn folder(post: &FencerLaunch) -> Result<(), FencerStartError> {
+    let failed = |source| FencerStartError::Folder { folder: post.folder.display().to_string(), source };
     match DirBuilder::new().mode(0o700).create(&post.folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
         _ => {}
@@ -350,25 +355,25 @@ pub fn folder(post: &Post) -> Result<(), OpenError> {
 }
 
 /// Starts a new fencer. `brief` writes the first order to its socket before the start.
-pub fn start(post: &Post, brief: impl FnOnce(&OwnedFd)) -> Result<Link, OpenError> {
+pub fn start(post: &FencerLaunch, brief: impl FnOnce(&OwnedFd)) -> Result<FencerLink, FencerStartError> {
     if !post.program.is_file() {
-        return Err(OpenError::NoProgram(post.program.display().to_string()));
+        return Err(FencerStartError::NoProgram(post.program.display().to_string()));
     }
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None);
-    let (ours, theirs) = pair.map_err(|error| OpenError::Start(error.into()))?;
+    let (ours, theirs) = pair.map_err(|error| FencerStartError::Start(error.into()))?;
     brief(&ours);
     let program = Program::new(&post.program).in_dir(&post.folder);
     let program =
         test_faults::chosen().into_iter().fold(program, |program, (name, value)| program.env(name, value));
     let pid = program.start_companion(theirs)?;
-    let process = Pidfd::open(pid).map_err(OpenError::Start)?;
-    Ok(Link { socket: ours, process })
+    let process = Pidfd::open(pid).map_err(FencerStartError::Start)?;
+    Ok(FencerLink { socket: ours, process })
 }
 
 /// Connects to the fencer of a previous daemon. Returns `None` if there is none. The fencer must
 /// still accept this daemon.
-pub fn succeed(post: &Post) -> io::Result<Option<Link>> {
+pub fn succeed(post: &FencerLaunch) -> io::Result<Option<FencerLink>> {
     let nonce = match fs::read(post.folder.join(NONCE_FILE)) {
         Ok(nonce) => nonce,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -376,12 +381,12 @@ pub fn succeed(post: &Post) -> io::Result<Option<Link>> {
     };
     let Ok(nonce) = <[u8; NONCE]>::try_from(nonce) else { return Ok(None) };
     let Some(link) = reach(post)? else { return Ok(None) };
-    send(&link.socket, &Order::Claim(nonce).encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
+    send(&link.socket, &FencerCommand::Claim(nonce).encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
     Ok(Some(link))
 }
 
 /// Opens a connection to the fencer of a previous daemon. Returns `None` if there is none.
-pub fn reach(post: &Post) -> io::Result<Option<Link>> {
+pub fn reach(post: &FencerLaunch) -> io::Result<Option<FencerLink>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     // The path of a socket can have at most 107 bytes, so use a short one.
@@ -405,5 +410,5 @@ pub fn reach(post: &Post) -> io::Result<Option<Link>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    Ok(Some(Link { socket, process }))
+    Ok(Some(FencerLink { socket, process }))
 }

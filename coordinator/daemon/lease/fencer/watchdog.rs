@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use config::WatchdogMode;
 use dcs::{Moment, authority};
-use fencing::protocol::{Order, Watch, Wish};
+use fencing::protocol::{FencerCommand, WatchdogSettings, WatchdogState};
 
-use crate::lease::fencer::Fence;
+use crate::lease::fencer::FencerClient;
 
 /// Time that is reserved between a renewal and the ping to the device.
 const WAY: Duration = Duration::from_millis(500);
@@ -16,9 +16,9 @@ const DISTRUST: Duration = Duration::from_secs(30);
 
 /// The configured watchdog.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedWatchdog {
     /// Settings for the fencer.
-    pub wish: Wish,
+    pub wish: WatchdogSettings,
     /// True if Postgres must not accept writes without a watchdog.
     pub required: bool,
     /// The setting `loop_wait`. Patroni logs the difference between the timeout and it.
@@ -33,11 +33,11 @@ pub struct Wanted {
 /// The timeout is that of Patroni: `ttl - safety_margin`, or half of `ttl` if the margin is -1 or
 /// leaves less than a third. It is limited, so that the watchdog fires before the hard deadline.
 pub fn wanted(
-    section: &config::Watchdog,
+    section: &config::WatchdogConfig,
     ttl: Duration,
     loop_wait: Duration,
     store_clock: u64,
-) -> Option<Wanted> {
+) -> Option<WantedWatchdog> {
     if section.mode == WatchdogMode::Off {
         return None;
     }
@@ -47,8 +47,8 @@ pub fn wanted(
     let left = u64::try_from(section.safety_margin).map_or(0, |margin| seconds.saturating_sub(margin));
     let timeout = if left * 3 < seconds { seconds / 2 } else { left };
     let short = |seconds: u64| u16::try_from(seconds).unwrap_or(u16::MAX);
-    Some(Wanted {
-        wish: Wish {
+    Some(WantedWatchdog {
+        wish: WatchdogSettings {
             device: section.device.clone(),
             testing: section.testing,
             timeout: short(timeout.clamp(1, limit)),
@@ -60,9 +60,9 @@ pub fn wanted(
     })
 }
 
-impl Fence {
+impl FencerClient {
     /// Sets the watchdog that the fencer uses while it is armed.
-    pub fn watch(&self, wanted: Option<Wanted>) {
+    pub fn watch(&self, wanted: Option<WantedWatchdog>) {
         let mut state = self.state();
         if state.watch != wanted {
             state.watch = wanted;
@@ -79,9 +79,11 @@ impl Fence {
         let device = &wanted.wish.device;
         let refused = state.refused.filter(|(when, _)| Moment::now().since(*when) < DISTRUST);
         match (said, refused) {
-            (Watch::Active(_), _) => None,
-            (Watch::Off, None) => missing(device).map(|error| sentence(device, Watch::Failed(error))),
-            (Watch::Off, Some((_, watch))) | (watch, _) => Some(sentence(device, watch)),
+            (WatchdogState::Active(_), _) => None,
+            (WatchdogState::Off, None) => {
+                missing(device).map(|error| sentence(device, WatchdogState::Failed(error)))
+            }
+            (WatchdogState::Off, Some((_, watch))) | (watch, _) => Some(sentence(device, watch)),
         }
     }
 
@@ -99,7 +101,7 @@ impl Fence {
     }
 
     /// Logs a change of the watchdog's state.
-    pub(crate) fn note(&self, before: Watch, now: Watch) {
+    pub(crate) fn note(&self, before: WatchdogState, now: WatchdogState) {
         if before == now {
             return;
         }
@@ -107,27 +109,27 @@ impl Fence {
         let Some(wanted) = state.watch.clone() else { return };
         let device = wanted.wish.device.display();
         match now {
-            Watch::Active(seconds) => {
-                let became = if matches!(before, Watch::Active(_)) { "updated" } else { "activated" };
+            WatchdogState::Active(seconds) => {
+                let became = if matches!(before, WatchdogState::Active(_)) { "updated" } else { "activated" };
                 let slack = i128::from(seconds) - i128::from(wanted.loop_wait.as_secs());
                 tracing::info!(
                     "Linux watchdog device at {device} {became} with {seconds} second timeout, timing slack {slack} seconds"
                 );
                 state.refused = None;
             }
-            Watch::Off if matches!(before, Watch::Active(_)) => {
+            WatchdogState::Off if matches!(before, WatchdogState::Active(_)) => {
                 tracing::info!("Linux watchdog device at {device} is switched off");
             }
             // It was not active before.
-            Watch::Off => {}
-            Watch::TooLong(_) | Watch::Failed(_) if wanted.required => {
+            WatchdogState::Off => {}
+            WatchdogState::TooLong(_) | WatchdogState::Failed(_) if wanted.required => {
                 state.refused = Some((Moment::now(), now));
             }
-            Watch::TooLong(seconds) => tracing::warn!(
+            WatchdogState::TooLong(seconds) => tracing::warn!(
                 "Watchdog timeout {seconds} seconds does not ensure safe termination within {} seconds: it is not used",
                 wanted.wish.limit
             ),
-            Watch::Failed(error) => tracing::debug!(
+            WatchdogState::Failed(error) => tracing::debug!(
                 "Could not activate Linux watchdog device at {device}: {}",
                 std::io::Error::from_raw_os_error(error)
             ),
@@ -135,16 +137,16 @@ impl Fence {
     }
 }
 
-impl super::State {
-    pub(crate) fn wish(&self) -> Order {
-        Order::Watch(self.watch.as_ref().map(|wanted| wanted.wish.clone()))
+impl super::FencerClientState {
+    pub(crate) fn wish(&self) -> FencerCommand {
+        FencerCommand::Watch(self.watch.as_ref().map(|wanted| wanted.wish.clone()))
     }
 }
 
 /// Returns why the device cannot be used now. Does not open the device, because that would start
 /// it.
-pub fn lacking(section: &config::Watchdog) -> Option<String> {
-    missing(&section.device).map(|error| sentence(&section.device, Watch::Failed(error)))
+pub fn lacking(section: &config::WatchdogConfig) -> Option<String> {
+    missing(&section.device).map(|error| sentence(&section.device, WatchdogState::Failed(error)))
 }
 
 /// Returns the error that a write to the device would give.
@@ -152,17 +154,17 @@ fn missing(device: &Path) -> Option<i32> {
     rustix::fs::access(device, rustix::fs::Access::WRITE_OK).err().map(rustix::io::Errno::raw_os_error)
 }
 
-fn sentence(device: &Path, watch: Watch) -> String {
+fn sentence(device: &Path, watch: WatchdogState) -> String {
     let why = match watch {
-        Watch::TooLong(seconds) => {
+        WatchdogState::TooLong(seconds) => {
             return format!(
                 "watchdog.mode is required, and the shortest timeout of {} is {seconds} s, which is longer than the lease \
                  allows: use another device, or a longer ttl",
                 device.display()
             );
         }
-        Watch::Failed(error) => std::io::Error::from_raw_os_error(error).to_string(),
-        Watch::Off | Watch::Active(_) => "it does not answer".to_owned(),
+        WatchdogState::Failed(error) => std::io::Error::from_raw_os_error(error).to_string(),
+        WatchdogState::Off | WatchdogState::Active(_) => "it does not answer".to_owned(),
     };
     format!(
         "watchdog.mode is required, and {} cannot be used: {why}; load its driver (modprobe softdog), let the daemon's \
@@ -178,7 +180,7 @@ mod tests {
     fn timeouts(ttl: u64, safety_margin: i64) -> (u16, u16) {
         let mode = WatchdogMode::Automatic;
         let section =
-            config::Watchdog { mode, device: "/dev/watchdog".into(), safety_margin, testing: false };
+            config::WatchdogConfig { mode, device: "/dev/watchdog".into(), safety_margin, testing: false };
         let ttl = Duration::from_secs(ttl);
         let wish = wanted(&section, ttl, ttl, dcs::ETCD_CLOCK).unwrap().wish;
         (wish.timeout, wish.limit)

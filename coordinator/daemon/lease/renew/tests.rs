@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use config::NodeName;
-use dcs::{Fault, Faults, Keys, MemoryStore, On, Timeline};
+use dcs::{ClusterKeys, FaultQueue, MemoryStore, RequestFault, RequestKind, Timeline};
 
 use super::*;
-use crate::lease::fencer::Post;
+use crate::lease::fencer::FencerLaunch;
 use crate::postgres::Paths;
 use crate::store::StoreConnection;
 
@@ -15,24 +15,26 @@ use crate::store::StoreConnection;
 #[tokio::test]
 async fn a_lost_answer_to_a_new_ttl_does_not_end_the_lease() {
     // This is shorter than the pause before a second attempt, so the first lost answer is the result.
-    let (patience, faults) = (Duration::from_millis(5), Faults::default());
-    let keys = Keys::new("service", "batman");
-    let terms = Terms {
+    let (patience, faults) = (Duration::from_millis(5), FaultQueue::default());
+    let keys = ClusterKeys::new("service", "batman");
+    let terms = LeaseSettings {
         me: NodeName::new("n1").unwrap(),
         connection: StoreConnection::Nowhere(String::new()),
         keys: keys.clone(),
         ttl: Duration::from_secs(30),
         patience,
         paths: Paths::new("/nonexistent/data"),
-        post: Post { program: PathBuf::new(), folder: PathBuf::new() },
+        post: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
     };
     let publish = Arc::new(watch::Sender::new(LeaseState::default()));
     let mut renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));
     renewer.dcs = Some(Dcs::in_faulty_memory(MemoryStore::new(), keys, patience, faults.clone()));
-    assert!(renewer.acquire(Claim { timeline: Timeline(1), ..Claim::default() }).await.unwrap());
+    assert!(
+        renewer.acquire(TimelineClaim { timeline: Timeline(1), ..TimelineClaim::default() }).await.unwrap()
+    );
     let before = renewer.publish.borrow().leading().unwrap().epoch;
 
-    faults.plant(On::Write, Fault::LoseReply);
+    faults.plant(RequestKind::Write, RequestFault::LoseReply);
     renewer.set_ttl(Duration::from_secs(20)).await;
     assert_eq!((faults.waiting(), renewer.moving), (0, true));
     for _ in 0..2 {
@@ -58,19 +60,19 @@ async fn a_release_does_not_wait_for_a_silent_store() {
     );
     std::fs::write(&file, text).unwrap();
     let store = config::load(Some(&file), std::iter::empty()).unwrap().node.store.unwrap();
-    let terms = Terms {
+    let terms = LeaseSettings {
         me: NodeName::new("n1").unwrap(),
         connection: StoreConnection::Network(Box::new(store)),
-        keys: Keys::new("service", "batman"),
+        keys: ClusterKeys::new("service", "batman"),
         ttl: Duration::from_secs(30),
         patience: Duration::from_secs(1),
         paths: Paths::new("/nonexistent/data"),
-        post: Post { program: PathBuf::new(), folder: PathBuf::new() },
+        post: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
     };
     let publish = Arc::new(watch::Sender::new(LeaseState::default()));
     let renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));
     let ((orders, inbox), (answer, reply)) = (mpsc::channel(4), tokio::sync::oneshot::channel());
-    orders.send(Order::Release(None, answer)).await.unwrap();
+    orders.send(LeaseCommand::Release(None, answer)).await.unwrap();
     tokio::select! {
         released = reply => assert!(!released.unwrap().unwrap(), "there was no lease"),
         () = renewer.run(inbox) => panic!("the lease thread has ended"),

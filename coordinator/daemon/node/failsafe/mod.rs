@@ -3,17 +3,17 @@
 
 mod promise;
 
-pub use promise::{Promises, Refusal, Wish};
+pub use promise::{PromiseRefusal, PromiseRequest, Promises};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::PROMISE;
-use api::client::{Answer, AskError, Client};
+use api::client::{CallError, RestClient, RestResponse};
 use config::NodeName;
 use coordinator::{
-    FailsafeAnswer, FailsafeReply, FailsafeState, HeldLease, MemberPromise, Voters, forbids_leading,
+    FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, forbids_leading,
 };
 use dcs::{ClusterView, Epoch, Lsn, Moment, Revision, StoreError, authority};
 use serde_json::{Map, Value, json};
@@ -30,19 +30,19 @@ const MEMBER_CLOCK: u64 = dcs::ETCD_CLOCK;
 /// The state of failsafe mode on this node.
 pub struct Failsafe {
     promises: Arc<Promises>,
-    leaves: Leaves,
+    leaves: FailsafeCalls,
     /// The answers to this candidate.
-    votes: Leaves,
-    record: Record,
+    votes: FailsafeCalls,
+    record: FailsafeRecord,
     /// The epoch in which this leader continues without the store, and the end of that permission.
     active: Option<(Epoch, Moment)>,
 }
 
 impl Failsafe {
     /// Starts with no answers. Promises may come from an earlier run of the daemon.
-    pub fn new(promises: Arc<Promises>, client: Client) -> Self {
-        let (leaves, votes) = (Leaves::new(client.clone()), Leaves::new(client));
-        Self { promises, leaves, votes, record: Record::default(), active: None }
+    pub fn new(promises: Arc<Promises>, client: RestClient) -> Self {
+        let (leaves, votes) = (FailsafeCalls::new(client.clone()), FailsafeCalls::new(client));
+        Self { promises, leaves, votes, record: FailsafeRecord::default(), active: None }
     }
 
     /// Returns the known promises. Read the lease first: a node that promises checks its lease
@@ -85,7 +85,7 @@ impl Node {
     pub(crate) fn seek_leave(&mut self, names: &BTreeSet<config::NodeName>) {
         let Some(held) = self.lease.state.borrow().leading() else { return };
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let question = Question { held, span: self.config.settings.cluster.ttl, votes: false };
+        let question = FailsafeQuestion { held, span: self.config.settings.cluster.ttl, votes: false };
         let about = self.introduction();
         for name in names {
             self.failsafe.leaves.ask(name, address(&view, name), &question, &about);
@@ -98,14 +98,14 @@ impl Node {
         let (me, ttl) = (self.config.settings.node.name.clone(), self.config.settings.cluster.ttl);
         let now = Moment::now();
         let held = HeldLease { epoch, revision: Revision(0), soft: now, hard: now };
-        let question = Question { held, span: (ttl * VOTE_TTLS).min(LONGEST), votes: true };
+        let question = FailsafeQuestion { held, span: (ttl * VOTE_TTLS).min(LONGEST), votes: true };
         let about = Map::from_iter([("name".to_owned(), Value::from(me.as_str()))]);
         for name in names.iter().filter(|name| **name != me) {
             self.failsafe.votes.ask(name, address(&view, name), &question, &about);
         }
         if names.contains(&me) {
             let (promises, lease) = (Arc::clone(&self.failsafe.promises), self.lease.state.clone());
-            let wish = Wish::own(&me, epoch, now, question.span);
+            let wish = PromiseRequest::own(&me, epoch, now, question.span);
             let vote = async move {
                 let leads = || lease.borrow().held.is_some_and(|held| Moment::now() < held.hard);
                 promises.give(&wish, &view, ttl, leads).await
@@ -196,9 +196,9 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The last write of the record, and writes in progress.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct FailsafeRecord {
     /// What an unfinished write, or one with an unknown result, may have written.
-    pub unconfirmed: Vec<Voters>,
+    pub unconfirmed: Vec<FailsafeVoters>,
     /// Epoch of the last write and the revision that it replaces. `None` if the store refused the
     /// write.
     last: Option<(Epoch, Revision)>,
@@ -209,7 +209,7 @@ pub struct Record {
     failed: Option<String>,
 }
 
-impl Record {
+impl FailsafeRecord {
     /// Returns when a write has ended. Pends while there is none.
     pub async fn written(&mut self) {
         let failure = match self.writing.join_next().await {
@@ -287,7 +287,9 @@ impl Node {
             return;
         }
         let written = ClusterView { failsafe: Some(wanted), voters, ..ClusterView::default() };
-        record.unconfirmed.extend(Voters::of(&written).filter(|voters| !record.unconfirmed.contains(voters)));
+        record
+            .unconfirmed
+            .extend(FailsafeVoters::of(&written).filter(|voters| !record.unconfirmed.contains(voters)));
         let dcs = self.store.dcs.clone();
         let (epoch, guard) = (held.epoch, view.failsafe_at);
         record.last = Some((epoch, guard));
@@ -302,7 +304,7 @@ impl Node {
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The result of one question.
-struct Heard {
+struct FailsafeResult {
     said: FailsafeReply,
     /// The member runs Patroni, which does not save its promise.
     forgetful: bool,
@@ -311,7 +313,7 @@ struct Heard {
 }
 
 /// What a leader or a candidate asks for.
-pub struct Question {
+pub struct FailsafeQuestion {
     /// The lease of the leader. For a candidate, the epoch of the last one.
     held: HeldLease,
     /// How long the promise or the vote is to last.
@@ -321,19 +323,19 @@ pub struct Question {
 }
 
 /// Open questions and received answers.
-pub struct Leaves {
-    client: Client,
+pub struct FailsafeCalls {
+    client: RestClient,
     /// The last answer of each member.
     pub known: BTreeMap<NodeName, FailsafeAnswer>,
     asked_at: BTreeMap<NodeName, String>,
     /// Revision of the leader key at the last question.
     revision: Revision,
-    open: JoinSet<(NodeName, Option<MemberPromise>, Heard)>,
+    open: JoinSet<(NodeName, Option<MemberPromise>, FailsafeResult)>,
 }
 
-impl Leaves {
+impl FailsafeCalls {
     /// Starts with no answers.
-    pub fn new(client: Client) -> Self {
+    pub fn new(client: RestClient) -> Self {
         Self {
             client,
             known: BTreeMap::new(),
@@ -348,10 +350,10 @@ impl Leaves {
         &mut self,
         name: &NodeName,
         url: Option<String>,
-        question: &Question,
+        question: &FailsafeQuestion,
         about: &Map<String, Value>,
     ) {
-        let Question { held, span, votes } = *question;
+        let FailsafeQuestion { held, span, votes } = *question;
         let (epoch, sent) = (held.epoch, Moment::now());
         let before = self.known.get(name);
         if before.is_some_and(|leave| leave.open) {
@@ -381,8 +383,8 @@ impl Leaves {
     fn ask_myself(
         &mut self,
         me: &NodeName,
-        question: &Question,
-        vote: impl Future<Output = Result<Option<String>, Refusal>> + Send + 'static,
+        question: &FailsafeQuestion,
+        vote: impl Future<Output = Result<Option<String>, PromiseRefusal>> + Send + 'static,
     ) {
         let (epoch, span, sent) = (question.held.epoch, question.span, Moment::now());
         let before = self.known.get(me);
@@ -399,7 +401,7 @@ impl Leaves {
                 Err(refusal) => FailsafeReply::Refused(refusal.to_string()),
             };
             let asked = MemberPromise { epoch, sent, span, forgetful: false };
-            (me, Some(asked), Heard { said, forgetful: false, at: None })
+            (me, Some(asked), FailsafeResult { said, forgetful: false, at: None })
         });
     }
 
@@ -417,7 +419,7 @@ impl Leaves {
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
             let _ = client.ask("POST", &url, Some(&word), PATIENCE).await;
-            (name, None, Heard::nothing())
+            (name, None, FailsafeResult::nothing())
         });
     }
 
@@ -456,27 +458,27 @@ pub fn promise_text(epoch: Epoch, nonce: u64, span: Duration) -> String {
     format!("{} {nonce} {}", epoch.0, span.as_millis())
 }
 
-impl Heard {
+impl FailsafeResult {
     fn nothing() -> Self {
         Self { said: FailsafeReply::Nothing, forgetful: false, at: None }
     }
 }
 
-fn heard(answer: Result<Answer, AskError>, wanted: &str) -> Heard {
-    let Ok(answer) = answer else { return Heard::nothing() };
+fn heard(answer: Result<RestResponse, CallError>, wanted: &str) -> FailsafeResult {
+    let Ok(answer) = answer else { return FailsafeResult::nothing() };
     let text = answer.text();
     let header = |name: &str| answer.headers.get(name).and_then(|value| value.to_str().ok());
     let at = header("lsn").and_then(|at| at.parse().ok()).map(Lsn);
-    let refused = |why: String| Heard { said: FailsafeReply::Refused(why), forgetful: false, at };
+    let refused = |why: String| FailsafeResult { said: FailsafeReply::Refused(why), forgetful: false, at };
     if answer.code != 200 || text != "Accepted" {
         let said: String = text.chars().take(200).collect();
         return refused(format!("it answers {} {said}", answer.code).trim_end().to_owned());
     }
     match answer.headers.contains_key(PROMISE) {
         true if header(PROMISE) == Some(wanted) => {
-            Heard { said: FailsafeReply::Promised, forgetful: false, at }
+            FailsafeResult { said: FailsafeReply::Promised, forgetful: false, at }
         }
         true => refused("it promises something else".to_owned()),
-        false => Heard { said: FailsafeReply::Promised, forgetful: true, at },
+        false => FailsafeResult { said: FailsafeReply::Promised, forgetful: true, at },
     }
 }

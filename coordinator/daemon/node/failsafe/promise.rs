@@ -30,7 +30,7 @@ const UNREADABLE: Duration = Duration::from_secs(30);
 pub struct Promises {
     file: PathBuf,
     boot: String,
-    kept: Mutex<State>,
+    kept: Mutex<PromiseState>,
     /// Slot positions of the leader that got the last promise.
     slots: Mutex<BTreeMap<String, Lsn>>,
     /// Only one task writes at a time, and it writes the newest promise.
@@ -39,8 +39,8 @@ pub struct Promises {
 
 /// What this node has said to leaders and candidates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct State {
-    promise: Option<Kept>,
+struct PromiseState {
+    promise: Option<StoredPromise>,
     vote: Option<Vote>,
     /// Until then this node says nothing, because its file is lost: it may have forgotten a promise.
     silent_until: Moment,
@@ -57,22 +57,22 @@ struct Vote {
 
 /// A promise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Kept {
+struct StoredPromise {
     leader: NodeName,
     /// `None` for a leader that runs Patroni.
     epoch: Option<Epoch>,
-    number: Number,
+    number: QuestionNumber,
     span: Duration,
     until: Moment,
 }
 
 /// Number of a question: the leader key's revision, then the time when it was sent. It grows within
 /// an epoch.
-type Number = (i64, u64);
+type QuestionNumber = (i64, u64);
 
 /// The promise and the vote in the format of the file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Written {
+struct PromiseFile {
     /// Empty if there is no promise.
     leader: String,
     epoch: Option<i64>,
@@ -95,12 +95,12 @@ struct Written {
 
 /// The request of a leader, or of a candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wish {
+pub struct PromiseRequest {
     /// Name of the leader.
     leader: NodeName,
     /// Sent only by matriarch: epoch, number of the question, and duration. A duration of zero
     /// releases the promise.
-    terms: Option<(Epoch, Number, Duration)>,
+    terms: Option<(Epoch, QuestionNumber, Duration)>,
     /// Timeline of the leader's server, if sent.
     timeline: Option<Timeline>,
     /// True if a candidate asks for a vote against the last leader.
@@ -109,7 +109,7 @@ pub struct Wish {
 
 /// Reasons to refuse a promise or a vote.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PromiseRefusal {
     /// This node is the leader.
     #[error("Running as a leader")]
     Leads,
@@ -139,7 +139,7 @@ pub enum Refusal {
     Disk,
 }
 
-impl Wish {
+impl PromiseRequest {
     /// Parses the body of a question.
     ///
     /// # Errors
@@ -203,13 +203,13 @@ impl Promises {
                 unreadable(me, ttl)
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let state = State::default();
+                let state = PromiseState::default();
                 // The next start then knows that this node has forgotten nothing.
                 let text = serde_json::to_vec(&written(&state, &boot)).unwrap_or_default();
                 if let Err(error) = files::write(&file, &text, 0o600) {
                     tracing::warn!("{} cannot be written: {error}", file.display());
                 }
-                State {
+                PromiseState {
                     silent_until: if asked { Moment::now() + ttl * 2 } else { Moment::default() },
                     ..state
                 }
@@ -223,7 +223,7 @@ impl Promises {
         Self { file, boot, kept: Mutex::new(state), slots, writing: tokio::sync::Mutex::new(()) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, State> {
+    fn kept(&self) -> MutexGuard<'_, PromiseState> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -250,21 +250,21 @@ impl Promises {
     /// text of the promise if the leader runs matriarch.
     pub async fn give(
         &self,
-        wish: &Wish,
+        wish: &PromiseRequest,
         view: &ClusterView,
         ttl: Duration,
         leads: impl Fn() -> bool,
-    ) -> Result<Option<String>, Refusal> {
+    ) -> Result<Option<String>, PromiseRefusal> {
         let said = {
             let mut kept = self.kept();
             // Check under the lock: a cycle then sees the lease or the promise (see
             // `Failsafe::facts`).
             if leads() {
-                return Err(Refusal::Leads);
+                return Err(PromiseRefusal::Leads);
             }
             let now = Moment::now();
             if now < kept.silent_until {
-                return Err(Refusal::Forgot);
+                return Err(PromiseRefusal::Forgot);
             }
             if wish.votes {
                 let (vote, said) = vote(&kept, wish, view, ttl, now)?;
@@ -277,7 +277,7 @@ impl Promises {
             }
         };
         if self.write().await.is_err() {
-            return Err(Refusal::Disk);
+            return Err(PromiseRefusal::Disk);
         }
         Ok(said)
     }
@@ -292,9 +292,9 @@ impl Promises {
 }
 
 /// Converts the promise and the vote to the format of the file.
-fn written(state: &State, boot: &str) -> Written {
+fn written(state: &PromiseState, boot: &str) -> PromiseFile {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let mut written = Written { boot_id: boot.to_owned(), ..Written::default() };
+    let mut written = PromiseFile { boot_id: boot.to_owned(), ..PromiseFile::default() };
     if let Some(kept) = &state.promise {
         written.leader = kept.leader.to_string();
         written.epoch = kept.epoch.map(|epoch| epoch.0);
@@ -308,18 +308,18 @@ fn written(state: &State, boot: &str) -> Written {
     written
 }
 
-fn unreadable(me: &NodeName, ttl: Duration) -> State {
+fn unreadable(me: &NodeName, ttl: Duration) -> PromiseState {
     let span = ttl.max(UNREADABLE);
     let until = Moment::now() + span;
     // The leader is unknown, so only time can end this promise.
     let leader = NodeName::new("unknown-leader").unwrap_or_else(|_| me.clone());
-    let promise = Kept { leader, epoch: None, number: (0, 0), span, until };
-    State { promise: Some(promise), vote: None, silent_until: until }
+    let promise = StoredPromise { leader, epoch: None, number: (0, 0), span, until };
+    PromiseState { promise: Some(promise), vote: None, silent_until: until }
 }
 
 /// Parses the file. `None` means that it is invalid.
-fn read(text: &[u8], boot: &str) -> Option<State> {
-    let written: Written = serde_json::from_slice(text).ok()?;
+fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
+    let written: PromiseFile = serde_json::from_slice(text).ok()?;
     let end = |span_ms: u64, until_ns: u64| {
         let span = Duration::from_millis(span_ms).min(LONGEST);
         match written.boot_id == boot && !boot.is_empty() {
@@ -328,12 +328,12 @@ fn read(text: &[u8], boot: &str) -> Option<State> {
             false => (span, Moment::now() + span),
         }
     };
-    let mut state = State::default();
+    let mut state = PromiseState::default();
     if !written.leader.is_empty() {
         let leader = NodeName::new(&written.leader).ok()?;
         let (span, until) = end(written.span_ms, written.until_ns);
         let (epoch, number) = (written.epoch.map(Epoch), (written.revision, written.nonce));
-        state.promise = Some(Kept { leader, epoch, number, span, until });
+        state.promise = Some(StoredPromise { leader, epoch, number, span, until });
     }
     state.vote = written.vote_over.map(|over| {
         let (span, until) = end(written.vote_span_ms, written.vote_until_ns);
@@ -345,25 +345,25 @@ fn read(text: &[u8], boot: &str) -> Option<State> {
 /// Decides about the question of a candidate. Returns the vote and the text for the candidate. This
 /// node may vote for several candidates, because the store gives the lease to one of them.
 fn vote(
-    state: &State,
-    wish: &Wish,
+    state: &PromiseState,
+    wish: &PromiseRequest,
     view: &ClusterView,
     ttl: Duration,
     now: Moment,
-) -> Result<(Vote, Option<String>), Refusal> {
-    let (over, number, span) = wish.terms.ok_or(Refusal::Unknown)?;
+) -> Result<(Vote, Option<String>), PromiseRefusal> {
+    let (over, number, span) = wish.terms.ok_or(PromiseRefusal::Unknown)?;
     if !view.members.contains_key(&wish.leader) && !view.voters.contains(&wish.leader) {
-        return Err(Refusal::Unknown);
+        return Err(PromiseRefusal::Unknown);
     }
     if over < view.epoch() {
-        return Err(Refusal::Old);
+        return Err(PromiseRefusal::Old);
     }
     if span > ttl * VOTE_TTLS * 2 {
-        return Err(Refusal::Long);
+        return Err(PromiseRefusal::Long);
     }
     let bound = state.promise.as_ref().filter(|kept| now < kept.until && kept.leader != wish.leader);
     if let Some(kept) = bound {
-        return Err(Refusal::Bound(kept.leader.clone()));
+        return Err(PromiseRefusal::Bound(kept.leader.clone()));
     }
     let before = state.vote.filter(|vote| now < vote.until);
     let (last, until) = before.map_or((over, now), |vote| (vote.over, vote.until));
@@ -373,12 +373,12 @@ fn vote(
 
 /// Decides about the question of a leader. Returns the new promise and the text for the leader.
 fn judge(
-    state: &State,
-    wish: &Wish,
+    state: &PromiseState,
+    wish: &PromiseRequest,
     view: &ClusterView,
     ttl: Duration,
     now: Moment,
-) -> Result<(Option<Kept>, Option<String>), Refusal> {
+) -> Result<(Option<StoredPromise>, Option<String>), PromiseRefusal> {
     let kept = state.promise.as_ref();
     let listed = view.failsafe.as_ref().is_some_and(|record| record.contains_key(&wish.leader));
     let led = view.leader.as_ref().filter(|leader| leader.name == wish.leader);
@@ -394,36 +394,36 @@ fn judge(
         }
         let leader = wish.leader.clone();
         let until = bound.max(now + ttl);
-        return Ok((Some(Kept { leader, epoch: None, number: (0, 0), span: ttl, until }), None));
+        return Ok((Some(StoredPromise { leader, epoch: None, number: (0, 0), span: ttl, until }), None));
     };
     if !known {
-        return Err(Refusal::Unknown);
+        return Err(PromiseRefusal::Unknown);
     }
     let other =
         view.leader.as_ref().is_some_and(|leader| leader.epoch == epoch && leader.name != wish.leader);
     let binding = kept.filter(|kept| now < kept.until);
     let later = binding.and_then(|kept| kept.epoch).is_some_and(|before| before > epoch);
     if epoch < view.epoch() || other || later {
-        return Err(Refusal::Old);
+        return Err(PromiseRefusal::Old);
     }
     let same = kept.filter(|kept| kept.leader == wish.leader && kept.epoch == Some(epoch));
     // A leader without a revision runs an older version. Then compare only the times.
-    let known = |kept: &Kept| if number.0 == 0 { (0, kept.number.1) } else { kept.number };
+    let known = |kept: &StoredPromise| if number.0 == 0 { (0, kept.number.1) } else { kept.number };
     if same.is_some_and(|kept| number <= known(kept)) {
-        return Err(Refusal::Replayed);
+        return Err(PromiseRefusal::Replayed);
     }
     if span > ttl * 2 {
-        return Err(Refusal::Long);
+        return Err(PromiseRefusal::Long);
     }
     if span.is_zero() {
-        let free = same.map(|kept| Kept { number, until: now, ..kept.clone() });
+        let free = same.map(|kept| StoredPromise { number, until: now, ..kept.clone() });
         return Ok((free.or_else(|| kept.cloned()), None));
     }
     if state.vote.is_some_and(|vote| now < vote.until && epoch <= vote.over) {
-        return Err(Refusal::Voted);
+        return Err(PromiseRefusal::Voted);
     }
     let until = bound.max(now + span);
-    let promised = Kept { leader: wish.leader.clone(), epoch: Some(epoch), number, span, until };
+    let promised = StoredPromise { leader: wish.leader.clone(), epoch: Some(epoch), number, span, until };
     Ok((Some(promised), Some(promise_text(epoch, number.1, span))))
 }
 
@@ -440,9 +440,9 @@ mod tests {
         NodeName::new(text).unwrap()
     }
 
-    fn wish(leader: &str, epoch: i64, nonce: u64, millis: u64) -> Wish {
+    fn wish(leader: &str, epoch: i64, nonce: u64, millis: u64) -> PromiseRequest {
         let terms = json!({"epoch": epoch, "nonce": nonce, "millis": millis});
-        Wish::read(&json!({"name": leader, "matriarch": terms})).unwrap()
+        PromiseRequest::read(&json!({"name": leader, "matriarch": terms})).unwrap()
     }
 
     /// n1 leads in epoch 7. The record lists n1 and n2.
@@ -495,17 +495,21 @@ mod tests {
     async fn what_is_replayed_or_outdated_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
-        let ask = async |wish: Wish| promises.give(&wish, &view(), TTL, || false).await;
+        let ask = async |wish: PromiseRequest| promises.give(&wish, &view(), TTL, || false).await;
         assert!(ask(wish("n1", 7, 5, 1000)).await.is_ok());
         let given = promises.binding();
-        assert_eq!(ask(wish("n1", 7, 5, 10_000)).await, Err(Refusal::Replayed));
-        assert_eq!(ask(wish("n1", 7, 4, 10_000)).await, Err(Refusal::Replayed));
-        assert_eq!(ask(wish("n1", 6, 9, 10_000)).await, Err(Refusal::Old));
-        assert_eq!(ask(wish("n2", 7, 9, 10_000)).await, Err(Refusal::Old), "another one leads in that epoch");
-        assert_eq!(ask(wish("n9", 8, 9, 10_000)).await, Err(Refusal::Unknown));
-        assert_eq!(ask(wish("n1", 7, 9, 20_001)).await, Err(Refusal::Long));
+        assert_eq!(ask(wish("n1", 7, 5, 10_000)).await, Err(PromiseRefusal::Replayed));
+        assert_eq!(ask(wish("n1", 7, 4, 10_000)).await, Err(PromiseRefusal::Replayed));
+        assert_eq!(ask(wish("n1", 6, 9, 10_000)).await, Err(PromiseRefusal::Old));
+        assert_eq!(
+            ask(wish("n2", 7, 9, 10_000)).await,
+            Err(PromiseRefusal::Old),
+            "another one leads in that epoch"
+        );
+        assert_eq!(ask(wish("n9", 8, 9, 10_000)).await, Err(PromiseRefusal::Unknown));
+        assert_eq!(ask(wish("n1", 7, 9, 20_001)).await, Err(PromiseRefusal::Long));
         // A request in Patroni's format in the name of a leader that runs matriarch.
-        let plain = Wish::read(&json!({"name": "n1"})).unwrap();
+        let plain = PromiseRequest::read(&json!({"name": "n1"})).unwrap();
         assert_eq!(ask(plain).await, Ok(None));
         assert_eq!(promises.binding(), given, "nothing has changed it");
         assert!(ask(wish("n1", 7, 6, 1000)).await.is_ok());
@@ -520,54 +524,56 @@ mod tests {
         let promises = open(dir.path());
         let ask = async |revision: i64, nonce: u64| {
             let terms = json!({"epoch": 7, "revision": revision, "nonce": nonce, "millis": 1000});
-            let wish = Wish::read(&json!({"name": "n1", "matriarch": terms})).unwrap();
+            let wish = PromiseRequest::read(&json!({"name": "n1", "matriarch": terms})).unwrap();
             promises.give(&wish, &view(), TTL, || false).await.map(drop)
         };
         assert_eq!(ask(7, 5_000_000).await, Ok(()));
         assert_eq!(ask(9, 4000).await, Ok(()));
-        assert_eq!(ask(7, 6_000_000).await, Err(Refusal::Replayed));
+        assert_eq!(ask(7, 6_000_000).await, Err(PromiseRefusal::Replayed));
         // An older version of the daemon sends no revision.
-        assert_eq!(ask(0, 3000).await, Err(Refusal::Replayed));
+        assert_eq!(ask(0, 3000).await, Err(PromiseRefusal::Replayed));
         assert_eq!(ask(0, 5000).await, Ok(()));
     }
 
-    fn ballot(candidate: &str, epoch: i64) -> Wish {
+    fn ballot(candidate: &str, epoch: i64) -> PromiseRequest {
         let terms = json!({"epoch": epoch, "nonce": 5, "millis": 40_000, "vote": true});
-        Wish::read(&json!({"name": candidate, "matriarch": terms})).unwrap()
+        PromiseRequest::read(&json!({"name": candidate, "matriarch": terms})).unwrap()
     }
 
     /// Two majorities share a member, so a leader without the store and the next leader never both
     /// have one.
     #[tokio::test]
-    async fn nobody_promises_and_votes_at_a_time() {
+    async fn a_member_does_not_promise_and_vote_at_the_same_time() {
         let dir = tempfile::tempdir().unwrap();
         let mut view = view();
         view.voters = ["n1", "n2", "n3"].map(name).into();
-        let ask = async |dir: &std::path::Path, wish: Wish| open(dir).give(&wish, &view, TTL, || false).await;
+        let ask = async |dir: &std::path::Path, wish: PromiseRequest| {
+            open(dir).give(&wish, &view, TTL, || false).await
+        };
         // Each call starts the daemon again.
-        assert_eq!(ask(dir.path(), ballot("n9", 7)).await, Err(Refusal::Unknown));
-        assert_eq!(ask(dir.path(), ballot("n3", 6)).await, Err(Refusal::Old));
+        assert_eq!(ask(dir.path(), ballot("n9", 7)).await, Err(PromiseRefusal::Unknown));
+        assert_eq!(ask(dir.path(), ballot("n3", 6)).await, Err(PromiseRefusal::Old));
         assert_eq!(ask(dir.path(), ballot("n3", 7)).await, Ok(Some("7 5 40000".to_owned())));
-        assert_eq!(ask(dir.path(), wish("n1", 7, 5, 1000)).await, Err(Refusal::Voted));
+        assert_eq!(ask(dir.path(), wish("n1", 7, 5, 1000)).await, Err(PromiseRefusal::Voted));
         assert!(ask(dir.path(), ballot("n2", 7)).await.is_ok(), "the store gives the lease to one of them");
         assert!(ask(dir.path(), wish("n3", 8, 6, 1000)).await.is_err(), "the record does not name it");
         assert!(ask(dir.path(), wish("n1", 8, 6, 1000)).await.is_ok(), "a later leader");
 
         let dir = tempfile::tempdir().unwrap();
         assert!(ask(dir.path(), wish("n1", 7, 5, 10_000)).await.is_ok());
-        assert_eq!(ask(dir.path(), ballot("n3", 7)).await, Err(Refusal::Bound(name("n1"))));
+        assert_eq!(ask(dir.path(), ballot("n3", 7)).await, Err(PromiseRefusal::Bound(name("n1"))));
         assert!(ask(dir.path(), ballot("n1", 7)).await.is_ok(), "it was promised to that one");
     }
 
     /// A node whose disk was replaced may have forgotten a promise or a vote.
     #[tokio::test]
-    async fn a_member_without_its_file_says_nothing_at_first() {
+    async fn a_member_without_its_file_gives_no_promise_at_first() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
         let ask = async |promises: Promises| {
             promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await.map(drop)
         };
-        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Err(Refusal::Forgot));
+        assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Err(PromiseRefusal::Forgot));
         assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Ok(()), "the file is there");
     }
 
@@ -578,24 +584,31 @@ mod tests {
         let mut view = view();
         view.members.insert(name("n1"), Member::default());
         let now = Moment::now();
-        let asked = promises.give(&Wish::read(&json!({"name": "n1"})).unwrap(), &view, TTL, || false).await;
+        let asked =
+            promises.give(&PromiseRequest::read(&json!({"name": "n1"})).unwrap(), &view, TTL, || false).await;
         assert_eq!(asked, Ok(None));
         assert!(promises.binding().unwrap().until >= now + TTL);
     }
 
     #[tokio::test]
-    async fn whoever_leads_promises_nothing() {
+    async fn a_leader_promises_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
-        assert_eq!(promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || true).await, Err(Refusal::Leads));
+        assert_eq!(
+            promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || true).await,
+            Err(PromiseRefusal::Leads)
+        );
         assert_eq!(promises.binding(), None);
     }
 
     #[tokio::test]
-    async fn what_cannot_be_written_down_is_not_said() {
+    async fn a_promise_that_cannot_be_saved_is_not_given() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(&dir.path().join("no/such/folder"));
-        assert_eq!(promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await, Err(Refusal::Disk));
+        assert_eq!(
+            promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await,
+            Err(PromiseRefusal::Disk)
+        );
         assert!(promises.binding().is_some(), "it is kept all the same");
     }
 
@@ -609,7 +622,7 @@ mod tests {
             json!({"name": "n1", "matriarch": {"epoch": 1, "nonce": -1, "millis": 5}}),
             json!({"name": "n1", "matriarch": {"epoch": 1, "nonce": 1, "millis": 600_001}}),
         ] {
-            assert!(Wish::read(&body).is_err(), "{body}");
+            assert!(PromiseRequest::read(&body).is_err(), "{body}");
         }
     }
 }

@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::status::{Position, Role, Sender, Server};
+use api::status::{PostgresRole, ReplicationRow, ServerInfo, WalPosition};
 use api::wall_clock;
-use config::{Ability, NodeName, PermanentSlot, SynchronousMode};
-use coordinator::slots::carry_on;
+use config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
+use coordinator::slots::inherit_logical_slots;
 use coordinator::tags::{is_true, slot_name};
-use coordinator::{Data, Memory, Task};
-use dcs::{ClusterView, Lsn, Member, Moment, Status};
+use coordinator::{DataDirState, Memory, Task};
+use dcs::{ClusterView, Lsn, Member, Moment, StatusRecord};
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::postgres::status_query::{ServerStatus, Slot};
+use crate::postgres::status_query::{ServerStatus, SlotRow};
 
 /// The leader's `status`: its position, its slots, and the member slots to keep. Unusable slots are
 /// left out, so that standbys keep their copies.
@@ -25,7 +25,7 @@ pub fn leader_status(
     memory: &Memory,
     now: Moment,
     cluster: &config::ClusterConfig,
-) -> Status {
+) -> StatusRecord {
     let (keep, members_seen) = (cluster.member_slots_ttl, &memory.slots.members_last_seen);
     let usable = look.slots.iter().filter(|slot| !slot.temporary && is_usable(slot, cluster));
     let slots: BTreeMap<String, Lsn> = usable
@@ -37,10 +37,11 @@ pub fn leader_status(
     let lost = look.slots.iter().filter(|slot| is_logical(&slot.name) && !is_usable(slot, cluster));
     let lost_slots = lost.map(|slot| slot.name.clone()).collect();
     let optime = Some(look.position());
-    let mut status = Status { optime, slots, retain_slots: BTreeSet::new(), failover_slots, lost_slots };
+    let mut status =
+        StatusRecord { optime, slots, retain_slots: BTreeSet::new(), failover_slots, lost_slots };
     if cluster.standby_cluster.is_none() {
         let here = |name: &str| look.slots.iter().any(|slot| slot.name == name);
-        carry_on(&mut status, cluster, memory, &view.status, here);
+        inherit_logical_slots(&mut status, cluster, memory, &view.status, here);
     }
     let mine = slot_name(me.as_str()).into_owned();
     status.slots.insert(mine.clone(), look.position());
@@ -63,11 +64,11 @@ pub fn leader_status(
         .collect();
     retain.insert(mine);
     retain.retain(|name| !cluster.slots.contains_key(name));
-    Status { retain_slots: retain, ..status }
+    StatusRecord { retain_slots: retain, ..status }
 }
 
 /// Returns true if the slot has all its WAL and matches the settings.
-fn is_usable(slot: &Slot, cluster: &config::ClusterConfig) -> bool {
+fn is_usable(slot: &SlotRow, cluster: &config::ClusterConfig) -> bool {
     let meant = match cluster.slots.get(&slot.name) {
         None => true,
         Some(PermanentSlot::Physical { .. }) => slot.kind == "physical",
@@ -81,7 +82,7 @@ fn is_usable(slot: &Slot, cluster: &config::ClusterConfig) -> bool {
 /// Logical slots whose consumers could continue if this server became leader. `None` if Postgres 17
 /// should synchronise slots on this standby but is not configured for it.
 pub fn logical_slots(look: &ServerStatus) -> Option<Vec<String>> {
-    if look.in_recovery && Ability::SyncsSlots.of(look.version) && !look.syncs_slots {
+    if look.in_recovery && VersionFeature::SyncsSlots.of(look.version) && !look.syncs_slots {
         return None;
     }
     let usable = look.slots.iter().filter(|slot| slot.kind == "logical" && !slot.temporary);
@@ -97,7 +98,7 @@ fn without_positions(record: &Member) -> Member {
 /// Decides which position changes are written to the store. Postgres writes a little WAL even when
 /// idle, and an idle cluster should not write to the store.
 #[derive(Debug, Clone, Copy)]
-pub struct Worth {
+pub struct PositionFilter {
     /// The last write is younger than `loop_wait`: do not write positions.
     pub soon: bool,
     /// Ignore moves of fewer bytes.
@@ -106,7 +107,7 @@ pub struct Worth {
     pub leader: Option<Lsn>,
 }
 
-impl Worth {
+impl PositionFilter {
     /// The smallest move to write is a thousandth of `maximum_lag_on_failover`.
     pub fn new(soon: bool, maximum_lag: u64, leader: Option<Lsn>) -> Self {
         Self { soon, trifle: maximum_lag / 1024, leader }
@@ -132,7 +133,7 @@ impl Worth {
     }
 
     /// Returns true if the status must be written again.
-    pub fn status(self, before: &Status, now: &Status) -> bool {
+    pub fn status(self, before: &StatusRecord, now: &StatusRecord) -> bool {
         if before.retain_slots != now.retain_slots
             || before.failover_slots != now.failover_slots
             || before.lost_slots != now.lost_slots
@@ -165,7 +166,7 @@ impl Worth {
 }
 
 /// All slots except those of subscriptions that copy tables. These exist only for a short time.
-fn lasting(status: &Status) -> impl Iterator<Item = &String> {
+fn lasting(status: &StatusRecord) -> impl Iterator<Item = &String> {
     status.slots.keys().filter(|name| !(name.starts_with("pg_") && name.contains("_sync_")))
 }
 
@@ -178,14 +179,14 @@ pub fn acknowledges(view: &ClusterView, me: &NodeName) -> SynchronousMode {
 }
 
 /// Converts an observation of Postgres into the status of the server.
-pub fn server(look: &ServerStatus) -> Server {
+pub fn server(look: &ServerStatus) -> ServerInfo {
     let replication_state = match &look.receiver {
         Some(receiver) if look.in_recovery && receiver.status == "streaming" => Some("streaming".to_owned()),
         _ if look.in_recovery && look.restores => Some("in archive recovery".to_owned()),
         _ => None,
     };
     let position = if look.in_recovery {
-        Position::Standby {
+        WalPosition::Standby {
             received: Some(look.received).filter(|at| at.0 > 0),
             replayed: Some(look.replayed).filter(|at| at.0 > 0),
             replayed_at: look.replayed_at.and_then(|at| Some((spaced(at)?, at))),
@@ -193,9 +194,9 @@ pub fn server(look: &ServerStatus) -> Server {
             upstream: look.receiver.as_ref().and_then(|receiver| receiver.latest_end).map(Lsn),
         }
     } else {
-        Position::Primary(look.write)
+        WalPosition::Primary(look.write)
     };
-    Server {
+    ServerInfo {
         started: spaced(look.postmaster_start).unwrap_or_default(),
         started_epoch: look.postmaster_start,
         version: look.version,
@@ -205,7 +206,7 @@ pub fn server(look: &ServerStatus) -> Server {
         senders: look
             .senders
             .iter()
-            .map(|sender| Sender {
+            .map(|sender| ReplicationRow {
                 usename: sender.usename.clone().unwrap_or_default(),
                 application_name: sender.application_name.clone(),
                 client_addr: sender.client_addr.clone(),
@@ -228,20 +229,20 @@ pub(crate) fn spaced(epoch: f64) -> Option<String> {
 impl Node {
     /// Returns the state of a primary that serves clients, but has refused the login of this daemon
     /// since its start. Its files show the rest. The moment is that of its last accepted connection.
-    pub(crate) fn unseen_primary(&self, data: &Data) -> Option<(Moment, Server)> {
+    pub(crate) fn unseen_primary(&self, data: &DataDirState) -> Option<(Moment, ServerInfo)> {
         let at = self.postgres.instance.serves_others()?;
         // After a crash in strict mode the server may run with a file that lets no clients in.
         let started = std::fs::read_to_string(self.config.settings.paths.data_dir.join("postmaster.opts"));
         if started.is_ok_and(|line| line.trim_end().split('"').any(crate::postgres::hba_lockout::is)) {
             return None;
         }
-        let Data::Present(control) = data else { return None };
-        let server = Server {
+        let DataDirState::Present(control) = data else { return None };
+        let server = ServerInfo {
             started: String::new(),
             started_epoch: 0.0,
             version: self.config.settings.version,
             timeline: Some(control.reached()),
-            position: Position::Primary(control.checkpoint),
+            position: WalPosition::Primary(control.checkpoint),
             replication_state: None,
             senders: Vec::new(),
         };
@@ -249,23 +250,23 @@ impl Node {
     }
 
     /// Returns the role from the last observation of the server.
-    pub(crate) fn role(&self, look: Option<&ServerStatus>, data: &Data) -> Role {
+    pub(crate) fn role(&self, look: Option<&ServerStatus>, data: &DataDirState) -> PostgresRole {
         let promoting = matches!(self.jobs.running().map(|job| job.task), Some(Task::Promote { .. }));
         match look {
-            Some(look) if !look.in_recovery && promoting => Role::Promoted,
-            Some(look) if !look.in_recovery => Role::Primary,
-            Some(_) if self.leads_standby() => Role::StandbyLeader,
-            Some(_) => Role::Replica,
-            None if *data == Data::Empty => Role::Uninitialized,
+            Some(look) if !look.in_recovery && promoting => PostgresRole::Promoted,
+            Some(look) if !look.in_recovery => PostgresRole::Primary,
+            Some(_) if self.leads_standby() => PostgresRole::StandbyLeader,
+            Some(_) => PostgresRole::Replica,
+            None if *data == DataDirState::Empty => PostgresRole::Uninitialized,
             None => match self.publisher.writes.role {
-                Some(Role::Primary | Role::Promoted | Role::Demoted)
+                Some(PostgresRole::Primary | PostgresRole::Promoted | PostgresRole::Demoted)
                     if self.lease.state.borrow().leading().is_none()
                         || self.decisions.memory.intent.is_some() =>
                 {
-                    Role::Demoted
+                    PostgresRole::Demoted
                 }
-                Some(role) if role != Role::Uninitialized => role,
-                _ => Role::Replica,
+                Some(role) if role != PostgresRole::Uninitialized => role,
+                _ => PostgresRole::Replica,
             },
         }
     }
@@ -305,34 +306,34 @@ mod tests {
     #[test]
     fn a_small_move_of_the_log_is_not_written_but_catching_up_is() {
         let at = |lsn| Member { xlog_location: Some(Lsn(lsn)), ..Member::default() };
-        let worth = Worth::new(false, 1 << 20, Some(Lsn(5000)));
+        let worth = PositionFilter::new(false, 1 << 20, Some(Lsn(5000)));
         assert!(!worth.member(&at(5000), &at(5000)));
         assert!(!worth.member(&at(5000), &at(5096)), "a record of running transactions");
         assert!(worth.member(&at(5000), &at(6024)));
         assert!(worth.member(&at(4990), &at(5000)), "it shows a lag that is over");
         assert!(worth.member(&at(6024), &at(5000)), "back, after a rewind");
         assert!(worth.member(&at(5000), &Member { state: "stopped".into(), ..at(5000) }));
-        assert!(!Worth { soon: true, ..worth }.member(&at(5000), &at(9000)));
-        let strict = Worth::new(false, 0, None);
+        assert!(!PositionFilter { soon: true, ..worth }.member(&at(5000), &at(9000)));
+        let strict = PositionFilter::new(false, 0, None);
         assert!(strict.member(&at(5000), &at(5001)), "no lag is allowed at all");
         assert!(!strict.member(&at(5000), &at(5000)));
     }
 
     #[test]
     fn a_status_is_written_for_data_and_for_slots() {
-        let at = |lsn, slot: &str| Status {
+        let at = |lsn, slot: &str| StatusRecord {
             optime: Some(Lsn(lsn)),
             slots: BTreeMap::from([(slot.to_owned(), Lsn(lsn))]),
             retain_slots: slot.starts_with('n').then(|| slot.to_owned()).into_iter().collect(),
-            ..Status::default()
+            ..StatusRecord::default()
         };
-        let worth = Worth::new(false, 1 << 20, None);
+        let worth = PositionFilter::new(false, 1 << 20, None);
         assert!(!worth.status(&at(5000, "n1"), &at(5096, "n1")));
         assert!(worth.status(&at(5000, "n1"), &at(6024, "n1")));
-        let permanent = |lsn| Status { retain_slots: BTreeSet::new(), optime: None, ..at(lsn, "cdc") };
+        let permanent = |lsn| StatusRecord { retain_slots: BTreeSet::new(), optime: None, ..at(lsn, "cdc") };
         assert!(worth.status(&permanent(5000), &permanent(5001)), "a standby's copy would stay behind");
         assert!(worth.status(&at(5000, "n1"), &at(5000, "n2")));
-        let soon = Worth { soon: true, ..worth };
+        let soon = PositionFilter { soon: true, ..worth };
         assert!(!soon.status(&at(5000, "n1"), &at(9000, "n1")));
         assert!(soon.status(&at(5000, "n1"), &at(5000, "n2")), "a slot that is there now");
         assert!(!soon.status(&at(5000, "pg_16394_sync_16385_71"), &at(5000, "pg_16394_sync_16388_71")));

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use api::status::Role;
+use api::status::PostgresRole;
 use coordinator::Decision;
-use dcs::{Member, Moment, Status, StoreError};
+use dcs::{Member, Moment, StatusRecord, StoreError};
 use tokio::task::JoinSet;
 
 use crate::lease::chain;
@@ -20,9 +20,9 @@ pub struct LastWrites {
     sent_unpaused: bool,
     /// All members could see that this node is paused, and no later record says otherwise.
     told_pause: bool,
-    pub(crate) status: Option<(Status, Moment)>,
+    pub(crate) status: Option<(StatusRecord, Moment)>,
     /// Writes in progress, at most one of each kind, so that a slow store does not block the loop.
-    pub(crate) writing: JoinSet<(Written, Result<(), StoreError>)>,
+    pub(crate) writing: JoinSet<(WriteKind, Result<(), StoreError>)>,
     pub(crate) member_open: bool,
     pub(crate) status_open: bool,
     /// A failed write is not tried again before this moment.
@@ -33,7 +33,7 @@ pub struct LastWrites {
     pub(crate) full: bool,
     /// When the store last accepted a write, or was asked if it would.
     pub(crate) wrote: Moment,
-    pub(crate) role: Option<Role>,
+    pub(crate) role: Option<PostgresRole>,
     pub(crate) why_since: u64,
     pub(crate) because: String,
     /// The store was read, and this node may be a member of the cluster.
@@ -42,9 +42,9 @@ pub struct LastWrites {
 
 /// The kind of a write.
 #[derive(Debug)]
-pub(crate) enum Written {
+pub(crate) enum WriteKind {
     Member(Box<Member>, i64, Moment),
-    Status(Box<Status>, Moment),
+    Status(Box<StatusRecord>, Moment),
     /// No record: the store was asked if it accepts writes.
     Nothing,
 }
@@ -79,7 +79,7 @@ impl LastWrites {
 
     /// Returns true if all members can see that this node is paused. `listed` is its record in the
     /// store, which is deleted when its session ends.
-    pub(crate) fn tells_pause(&mut self, listed: Option<&Member>) -> bool {
+    pub(crate) fn pause_is_visible(&mut self, listed: Option<&Member>) -> bool {
         self.told_pause |= !self.sent_unpaused && listed.is_some_and(|record| record.pause);
         self.told_pause
     }
@@ -93,20 +93,20 @@ impl LastWrites {
     /// Returns when a write has ended. Pends while there is none.
     pub async fn written(&mut self) {
         match self.writing.join_next().await {
-            Some(Ok((Written::Member(record, lease, at), done))) => {
+            Some(Ok((WriteKind::Member(record, lease, at), done))) => {
                 self.member_open = false;
                 if self.succeeded("the member record was not written", done) {
                     self.told_pause |= record.pause;
                     self.member = Some((*record, lease, at));
                 }
             }
-            Some(Ok((Written::Status(status, at), done))) => {
+            Some(Ok((WriteKind::Status(status, at), done))) => {
                 self.status_open = false;
                 if self.succeeded("the status was not written", done) {
                     self.status = Some((*status, at));
                 }
             }
-            Some(Ok((Written::Nothing, done))) => {
+            Some(Ok((WriteKind::Nothing, done))) => {
                 self.status_open = false;
                 self.succeeded("the store takes no writes", done);
             }
@@ -165,7 +165,7 @@ mod tests {
 
     impl LastWrites {
         async fn write(&mut self, record: Member, done: Result<(), StoreError>) {
-            let written = Written::Member(Box::new(record), 1, Moment::now());
+            let written = WriteKind::Member(Box::new(record), 1, Moment::now());
             self.writing.spawn(async move { (written, done) });
             self.written().await;
         }
@@ -173,22 +173,22 @@ mod tests {
 
     /// A pause that ends and starts again at once, and a write with an unknown result.
     #[tokio::test]
-    async fn a_pause_counts_once_everybody_could_see_it_and_until_a_record_says_otherwise() {
+    async fn a_pause_counts_from_its_publication_until_the_next_record() {
         let mut published = LastWrites::default();
-        assert!(!published.tells_pause(None) && !published.tells_pause(Some(&record(false))));
-        assert!(published.tells_pause(Some(&record(true))), "what an earlier life wrote");
-        assert!(published.tells_pause(None), "the session has ended, and the record with it");
+        assert!(!published.pause_is_visible(None) && !published.pause_is_visible(Some(&record(false))));
+        assert!(published.pause_is_visible(Some(&record(true))), "what an earlier life wrote");
+        assert!(published.pause_is_visible(None), "the session has ended, and the record with it");
         published.sends(&record(true));
-        assert!(published.tells_pause(None));
+        assert!(published.pause_is_visible(None));
         published.write(record(true), Ok(())).await;
         published.sends(&record(false));
-        assert!(!published.tells_pause(Some(&record(true))), "the watch is late");
+        assert!(!published.pause_is_visible(Some(&record(true))), "the watch is late");
         published.write(record(false), Err(StoreError::LeaseGone)).await;
-        assert!(!published.tells_pause(None) && !published.agrees(&record(true)));
+        assert!(!published.pause_is_visible(None) && !published.agrees(&record(true)));
         published.sends(&record(true));
-        assert!(!published.tells_pause(None));
-        assert!(published.tells_pause(Some(&record(true))), "a watch may be faster than the answer");
+        assert!(!published.pause_is_visible(None));
+        assert!(published.pause_is_visible(Some(&record(true))), "a watch may be faster than the answer");
         published.write(record(true), Err(StoreError::LeaseGone)).await;
-        assert!(published.tells_pause(None) && published.agrees(&record(true)));
+        assert!(published.pause_is_visible(None) && published.agrees(&record(true)));
     }
 }

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::status::{HeldLease, NodeStatus, Position, PostgresState, Role, Why};
+use api::status::{LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, WalPosition};
 use api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use config::{NodeName, SynchronousMode};
-use coordinator::{Data, Intent, Obstacle, Process, Task};
-use dcs::{Member, Moment, Session};
+use coordinator::{DataDirState, Obstacle, ProcessState, StopIntent, Task};
+use dcs::{Member, Moment, StoreSession};
 use tokio::sync::watch;
 
 use crate::events::Events;
 use crate::lease::LeaseState;
 use crate::log::retries::{Retries, epoch_of};
 use crate::node::Node;
-use crate::node::publish::documents::{Worth, acknowledges, leader_status, logical_slots, server};
-use crate::node::publish::last_writes::{LastWrites, ROOM, Written};
+use crate::node::publish::documents::{PositionFilter, acknowledges, leader_status, logical_slots, server};
+use crate::node::publish::last_writes::{LastWrites, ROOM, WriteKind};
 use crate::node::restarts::ScheduledRestart;
 use crate::pgbouncer::PgBouncers;
 
@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// Updates the health checks at once when the server has ended.
-    pub(crate) fn tell_end(&self) {
+    pub(crate) fn publish_server_end(&self) {
         self.publisher.status.send_modify(|status| {
             let status = Arc::make_mut(status);
             (status.server, status.writable, status.looked) = (None, false, Moment::now());
@@ -90,7 +90,7 @@ impl Node {
         let (reached, known) = {
             let seen = self.store.watched.borrow();
             // An idle store sends no changes, but it renews the lease.
-            let renewed = lease.session.as_ref().filter(|_| seen.reachable).map(Session::renewed);
+            let renewed = lease.session.as_ref().filter(|_| seen.reachable).map(StoreSession::renewed);
             (seen.reached.max(renewed.unwrap_or_default()), seen.view.is_some())
         };
         let look = self.postgres.instance.look().cloned();
@@ -98,7 +98,7 @@ impl Node {
         let unseen = self.unseen_primary(&data);
         let state = self.state(look.is_some() || unseen.is_some());
         let role = match unseen {
-            Some(_) => Role::Primary,
+            Some(_) => PostgresRole::Primary,
             None => self.role(look.as_ref().map(|(_, look)| look), &data),
         };
         self.publisher.writes.role = Some(role);
@@ -111,13 +111,13 @@ impl Node {
             looked: look.as_ref().map(|(at, _)| *at).or(unseen.as_ref().map(|(at, _)| *at)).unwrap_or(now),
             state,
             role,
-            lease: lease.leading().map(|held| HeldLease { epoch: held.epoch, until: held.soft }),
+            lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
             writable: !is_new
                 && look.as_ref().map_or(unseen.is_some(), |(_, look)| !look.in_recovery && !look.closed),
             server: look.as_ref().map(|(_, look)| server(look)).or(unseen.map(|(_, server)| server)),
             system_id: match (&look, &data) {
                 (Some((_, look)), _) => Some(look.system_id),
-                (None, Data::Present(control)) => Some(control.system_id),
+                (None, DataDirState::Present(control)) => Some(control.system_id),
                 _ => None,
             },
             tags: self.tags(),
@@ -145,7 +145,7 @@ impl Node {
             store_full: self.publisher.writes.full,
             silent_voters: self.store.connection.silent_voters(),
             no_room: self.postgres.instance.disk().is_full(),
-            restored_backup: matches!(&data, Data::Present(control) if control.recovery_signal),
+            restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
             low_settings: matches!(
                 obstacles.get(&self.config.settings.node.name),
                 Some(Some(Obstacle::LowSettings))
@@ -173,14 +173,14 @@ impl Node {
         }
     }
 
-    fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) -> Why {
+    fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) -> LastDecision {
         let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
         if because != self.publisher.writes.because {
             self.publisher.writes.because.clone_from(&because);
             self.publisher.writes.why_since =
                 u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
         }
-        Why {
+        LastDecision {
             since: self.publisher.writes.why_since,
             because,
             steps: self
@@ -199,10 +199,10 @@ impl Node {
     fn state(&self, answers: bool) -> PostgresState {
         // The state lasts from the request until the copy is complete. `reinit --wait` waits for
         // its end.
-        if matches!(self.decisions.memory.intent, Some(Intent::Reinitialize { .. })) {
+        if matches!(self.decisions.memory.intent, Some(StopIntent::Reinitialize { .. })) {
             return PostgresState::CreatingReplica;
         }
-        let custom = matches!(self.config.settings.node.bootstrap.method, config::Method::Custom(_));
+        let custom = matches!(self.config.settings.node.bootstrap.method, config::BootstrapMethod::Custom(_));
         if let Some(job) = self.jobs.running() {
             match job.task {
                 Task::Initdb if custom => return PostgresState::CustomBootstrap,
@@ -224,8 +224,8 @@ impl Node {
             _ if answers => PostgresState::Running,
             // Patroni writes `running` here. We do not, because no member should copy or follow
             // this server.
-            Process::Postmaster if self.postgres.instance.has_answered() => PostgresState::Unknown,
-            Process::Postmaster => PostgresState::Starting,
+            ProcessState::Postmaster if self.postgres.instance.has_answered() => PostgresState::Unknown,
+            ProcessState::Postmaster => PostgresState::Starting,
             // In pause the server is not restarted, so it counts as stopped.
             _ if self.postgres.instance.crashed().is_some() && !self.config.settings.cluster.pause => {
                 PostgresState::Crashed
@@ -242,7 +242,7 @@ impl Node {
     }
 
     /// The session of the lease thread.
-    fn session(&self) -> Option<Session> {
+    fn session(&self) -> Option<StoreSession> {
         self.lease.state.borrow().session.clone()
     }
 
@@ -265,15 +265,15 @@ impl Node {
         let (dcs, me) = (self.store.dcs.clone(), self.config.settings.node.name.clone());
         self.publisher.writes.writing.spawn(async move {
             let done = dcs.write_member(&me, &record, &session).await;
-            (Written::Member(Box::new(record), session.lease(), now), done)
+            (WriteKind::Member(Box::new(record), session.lease(), now), done)
         });
     }
 
     /// Returns which changes to write, if the last write was `age` ago.
-    fn worth(&self, age: Duration) -> Worth {
+    fn worth(&self, age: Duration) -> PositionFilter {
         let cluster = &self.config.settings.cluster;
         let leader = self.store.watched.borrow().view.as_ref().and_then(|view| view.status.optime);
-        Worth::new(age < cluster.loop_wait, cluster.maximum_lag_on_failover, leader)
+        PositionFilter::new(age < cluster.loop_wait, cluster.maximum_lag_on_failover, leader)
     }
 
     /// Returns true if the view contains the record written `age` ago. It may have been deleted, or
@@ -284,8 +284,9 @@ impl Node {
         let Some(view) = &seen.view else { return true };
         let told = view.members.get(&self.config.settings.node.name);
         let late = self.publisher.writes.member.as_ref().is_some_and(|(_, _, at)| seen.reached <= *at);
-        late || told
-            .is_some_and(|told| age < self.config.settings.cluster.loop_wait || told.tells_like(written))
+        late || told.is_some_and(|told| {
+            age < self.config.settings.cluster.loop_wait || told.equal_for_other_members(written)
+        })
     }
 
     fn record(&self, status: &NodeStatus, lease: &LeaseState) -> Member {
@@ -314,14 +315,14 @@ impl Node {
         };
         let epoch = lease.leading().map(|held| held.epoch);
         record.checkpoint_pending = epoch.is_some()
-            && matches!(status.role, Role::Primary | Role::Promoted)
+            && matches!(status.role, PostgresRole::Primary | PostgresRole::Promoted)
             && self.decisions.memory.leader.checkpoint_epoch != epoch;
         if let Some(server) = &status.server {
             record.timeline = server.timeline;
             record.replication_state.clone_from(&server.replication_state);
             match &server.position {
-                Position::Primary(at) => record.xlog_location = Some(*at),
-                Position::Standby { received, replayed, .. } => {
+                WalPosition::Primary(at) => record.xlog_location = Some(*at),
+                WalPosition::Standby { received, replayed, .. } => {
                     record.xlog_location = (*received).max(*replayed);
                     record.receive_lsn = *received;
                     record.replay_lsn = *replayed;
@@ -364,7 +365,7 @@ impl Node {
         let dcs = self.store.dcs.clone();
         self.publisher.writes.writing.spawn(async move {
             let done = dcs.write_status(&status).await;
-            (Written::Status(Box::new(status), now), done)
+            (WriteKind::Status(Box::new(status), now), done)
         });
     }
 
@@ -376,7 +377,7 @@ impl Node {
         }
         (self.publisher.writes.wrote, self.publisher.writes.status_open) = (now, true);
         let dcs = self.store.dcs.clone();
-        self.publisher.writes.writing.spawn(async move { (Written::Nothing, dcs.has_room().await) });
+        self.publisher.writes.writing.spawn(async move { (WriteKind::Nothing, dcs.has_room().await) });
     }
 }
 

@@ -185,9 +185,9 @@ impl Program {
         let pid = child.id().unwrap_or_default();
         // Dropped before `child`: until the child is reaped, no other process can get its process
         // ID.
-        let group = Group(i32::try_from(pid).ok().and_then(Pid::from_raw));
+        let group = ProcessGroupGuard(i32::try_from(pid).ok().and_then(Pid::from_raw));
         let end = Pidfd::open(pid).map_err(start)?;
-        let (mut out, mut err) = (Kept::first(KEEP_OUTPUT), Kept::last(KEEP_ERRORS));
+        let (mut out, mut err) = (BoundedBuffer::first(KEEP_OUTPUT), BoundedBuffer::last(KEEP_ERRORS));
         let pipes = (child.stdout.take(), child.stderr.take());
         let done = {
             let talk = converse(pipes, &mut out, &mut err, heard);
@@ -284,7 +284,7 @@ fn given(text: &[u8]) -> std::io::Result<Stdio> {
     Ok(file.into())
 }
 
-async fn finish(child: &mut Child, out: Kept, err: Kept) -> std::io::Result<Output> {
+async fn finish(child: &mut Child, out: BoundedBuffer, err: BoundedBuffer) -> std::io::Result<Output> {
     let status = child.wait().await?;
     Ok(Output {
         code: status.code(),
@@ -296,14 +296,14 @@ async fn finish(child: &mut Child, out: Kept, err: Kept) -> std::io::Result<Outp
 
 async fn converse(
     (stdout, stderr): (Option<ChildStdout>, Option<ChildStderr>),
-    out: &mut Kept,
-    err: &mut Kept,
+    out: &mut BoundedBuffer,
+    err: &mut BoundedBuffer,
     heard: impl FnMut(&[u8]),
 ) {
     tokio::join!(drain(stdout, out, |_| ()), drain(stderr, err, heard));
 }
 
-async fn drain(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Kept, mut heard: impl FnMut(&[u8])) {
+async fn drain(pipe: Option<impl AsyncRead + Unpin>, kept: &mut BoundedBuffer, mut heard: impl FnMut(&[u8])) {
     let Some(mut pipe) = pipe else { return };
     let mut piece = vec![0; 8 << 10];
     while let Ok(count @ 1..) = pipe.read(&mut piece).await {
@@ -314,13 +314,13 @@ async fn drain(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Kept, mut heard:
 }
 
 /// A buffer with a size limit.
-struct Kept {
+struct BoundedBuffer {
     bytes: VecDeque<u8>,
     limit: usize,
     from_end: bool,
 }
 
-impl Kept {
+impl BoundedBuffer {
     fn first(limit: usize) -> Self {
         Self { bytes: VecDeque::new(), limit, from_end: false }
     }
@@ -346,9 +346,9 @@ impl Kept {
 }
 
 /// Kills a process group when dropped.
-struct Group(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Group {
+impl ProcessGroupGuard {
     fn kill(&self) {
         if let Some(pid) = self.0 {
             // "No such process" is no error, because the group has then ended.
@@ -357,7 +357,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         self.kill();
     }

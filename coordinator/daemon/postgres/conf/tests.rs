@@ -1,7 +1,7 @@
 //! Compares the text of the written configuration files.
 
 use super::*;
-use crate::postgres::{Login, Target};
+use crate::postgres::{ConnectTarget, PostgresLogin};
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
@@ -19,7 +19,12 @@ fn directory() -> (tempfile::TempDir, Paths) {
 #[test]
 fn the_files_have_patronis_scheme() {
     let (_dir, paths) = directory();
-    let upstream = Target { host: "h".into(), port: 1, database: "postgres".into(), login: Login::default() };
+    let upstream = ConnectTarget {
+        host: "h".into(),
+        port: 1,
+        database: "postgres".into(),
+        login: PostgresLogin::default(),
+    };
     let info = Conninfo::primary(&upstream, "n2", None, None);
     let conf = Conf {
         parameters: map(&[("wal_level", "replica"), ("archive_command", "cp '%p' \\x\n")]),
@@ -49,7 +54,7 @@ fn the_files_have_patronis_scheme() {
         format!("{HEADER}local all all peer\nhost all all all md5\n")
     );
     // A second write changes nothing and does not overwrite the original file.
-    assert_eq!(write(&paths, &conf).unwrap(), Written::default());
+    assert_eq!(write(&paths, &conf).unwrap(), ChangedFiles::default());
     assert_eq!(fs::read_to_string(paths.base_conf()).unwrap(), "shared_buffers = 1MB\n");
 }
 

@@ -8,20 +8,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use coordinator::RemovalReason;
-use coordinator::data_dir::{Content, Copy, Leaders, Promise, Refusal};
+use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RemovalRefusal, VerifiedCopy, WalEvidence};
 use dcs::{Epoch, Initialize, Lsn, Moment, SystemId, Timeline};
 use rustix::fs::FlockOperation;
 use tokio::sync::watch;
 
-use super::{Bench, real};
-use super::{LONG, Node, until, working_in};
+use super::{LONG, TestInstance, until, working_in};
+use super::{TestDir, real};
 use crate::data_dir;
 use crate::data_dir::tests::{request, turn};
-use crate::data_dir::{CustodyError, Request, Space};
-use crate::postgres::clone::{CloneError, Order};
+use crate::data_dir::{DataDirError, RemovalRequest, RequiredSpace};
+use crate::postgres::clone::{CloneError, CloneOptions};
 use crate::postgres::controldata::ControlFile;
-use crate::postgres::progress::Progress;
-use crate::postgres::start_stop::{Start, Stop};
+use crate::postgres::progress::CloneProgress;
+use crate::postgres::start_stop::{ShutdownMode, StartRole};
 use crate::postgres::{Paths, Stopped, clone, conf, controldata, start_stop};
 
 /// Each path with its inode, size, mode, owner, and the times of the last changes.
@@ -42,20 +42,20 @@ fn inodes(below: &Path) -> Inodes {
 }
 
 /// A request that passes all checks, with a copy that replaces the directory.
-fn in_order(node: &Node, control: &ControlFile) -> Request {
+fn in_order(node: &TestInstance, control: &ControlFile) -> RemovalRequest {
     let mut request = apart(|| request(&node.paths));
     let found = request.leadership.as_mut().unwrap();
     found.cluster = Some(control.system_id);
     found.answer.as_mut().unwrap().system_id = control.system_id;
     let at = Moment::now();
-    let leaders = Leaders {
+    let leaders = LeaderTimelines {
         member: found.leader.clone(),
         at,
         timeline: control.timeline,
         switches: Vec::new(),
         written: Lsn(control.min_recovery.0 + 1000),
     };
-    request.content = Some(Content {
+    request.content = Some(WalEvidence {
         at,
         is_being_rewound: false,
         timeline: control.timeline,
@@ -63,15 +63,15 @@ fn in_order(node: &Node, control: &ControlFile) -> Request {
         was_primary: false,
         switches: Vec::new(),
         leaders: Some(leaders),
-        promise: Promise::Synchronous { whole: None },
+        promise: CommitGuarantee::Synchronous { whole: None },
     });
-    request.copy = Some(Copy {
+    request.copy = Some(VerifiedCopy {
         system_id: control.system_id,
         timeline: control.timeline,
         leaders: vec![control.timeline],
         is_near: true,
     });
-    request.space = Some(Space { needed: 1 << 20, reserve: 1 << 20 });
+    request.space = Some(RequiredSpace { needed: 1 << 20, reserve: 1 << 20 });
     request
 }
 
@@ -81,18 +81,18 @@ fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 }
 
 /// Returns the refusal, either of the permit or of the move itself.
-fn judged(paths: &Paths, stopped: Stopped, request: Request) -> Refusal {
-    match data_dir::warrant(paths, stopped, request).map(data_dir::retire) {
-        Err(CustodyError::Refused(refusal)) | Ok(Err(CustodyError::Refused(refusal))) => refusal,
+fn judged(paths: &Paths, stopped: Stopped, request: RemovalRequest) -> RemovalRefusal {
+    match data_dir::removal_permit(paths, stopped, request).map(data_dir::retire) {
+        Err(DataDirError::Refused(refusal)) | Ok(Err(DataDirError::Refused(refusal))) => refusal,
         other => panic!("not refused: {other:?}"),
     }
 }
 
 /// A changed request: its description, the number of the failing check, and the change.
-type Lacking = (&'static str, u8, fn(&mut Request));
+type FaultyRequest = (&'static str, u8, fn(&mut RemovalRequest));
 
 /// One line for each part of the request that can be wrong. Checks 3 to 7 are all here.
-const TOLD: [Lacking; 26] = [
+const TOLD: [FaultyRequest; 26] = [
     ("another directory when it was decided", 1, |r| r.identity_when_decided = Some((1, 1))),
     ("no directory when it was decided", 1, |r| r.identity_when_decided = None),
     ("a quarantine on another file system", 1, |r| r.quarantine = "/proc/quarantine".into()),
@@ -119,21 +119,21 @@ const TOLD: [Lacking; 26] = [
     }),
     ("the look at its content is old", 0, |r| content(r).at = long_ago()),
     ("the size of a copy is not known", 6, |r| r.space = None),
-    ("a copy has no room", 6, |r| r.space = Some(Space { needed: 1 << 60, reserve: 0 })),
-    ("the reserve would be used", 6, |r| r.space = Some(Space { needed: 0, reserve: 1 << 60 })),
+    ("a copy has no room", 6, |r| r.space = Some(RequiredSpace { needed: 1 << 60, reserve: 0 })),
+    ("the reserve would be used", 6, |r| r.space = Some(RequiredSpace { needed: 0, reserve: 1 << 60 })),
     ("it is protected", 7, |r| r.permission.protected = true),
     ("a setting forbids it", 7, |r| r.permission.grounds = RemovalReason::Diverged),
 ];
 
-fn lead(request: &mut Request) -> &mut coordinator::data_dir::Leadership {
+fn lead(request: &mut RemovalRequest) -> &mut coordinator::data_dir::LeaderEvidence {
     request.leadership.as_mut().unwrap()
 }
 
-fn copy(request: &mut Request) -> &mut Copy {
+fn copy(request: &mut RemovalRequest) -> &mut VerifiedCopy {
     request.copy.as_mut().unwrap()
 }
 
-fn content(request: &mut Request) -> &mut Content {
+fn content(request: &mut RemovalRequest) -> &mut WalEvidence {
     request.content.as_mut().unwrap()
 }
 
@@ -142,7 +142,7 @@ fn long_ago() -> Moment {
 }
 
 /// Makes one thing wrong on the disk, checks that the removal is refused, and repairs it.
-fn on_disk(node: &Node, control: &ControlFile) {
+fn on_disk(node: &TestInstance, control: &ControlFile) {
     let data = &node.paths.data_dir;
     let root = data.parent().unwrap();
     let missing = |what: &str, proof: u8, paths: &Paths| {
@@ -172,12 +172,16 @@ fn on_disk(node: &Node, control: &ControlFile) {
     let before = inodes(data);
     let elsewhere = Paths::new(root.join("elsewhere"));
     let refusal = judged(&node.paths, stopped(&elsewhere), in_order(node, control));
-    assert_eq!((refusal, inodes(data) == before), (Refusal::InUse, true), "the proof of another directory");
+    assert_eq!(
+        (refusal, inodes(data) == before),
+        (RemovalRefusal::InUse, true),
+        "the proof of another directory"
+    );
 }
 
 fn stopped(paths: &Paths) -> Stopped {
     match crate::postgres::process::find(paths).unwrap() {
-        crate::postgres::Found::Nothing(proof) => proof,
+        crate::postgres::FoundProcesses::Nothing(proof) => proof,
         other => panic!("{other:?}"),
     }
 }
@@ -185,12 +189,12 @@ fn stopped(paths: &Paths) -> Stopped {
 /// All checks pass except one, on the directory of a real standby.
 #[test]
 fn without_any_one_proof_a_real_directory_stays_to_the_inode() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (primary, _postmaster, _session) = bench.primary("n2").await;
         let (node, postmaster, session) = bench.standby("n1", &primary).await;
         session.checkpoint(LONG).await.unwrap();
         drop(session);
-        start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let paths = node.paths.clone();
         for (what, proof, take) in TOLD {
@@ -210,19 +214,19 @@ fn without_any_one_proof_a_real_directory_stays_to_the_inode() {
         // Check 2: the server was stopped, but an operator has started it again.
         let before = data_dir::identity(&paths.data_dir).unwrap();
         let (proof, asked) = (node.stopped(), in_order(&node, &control));
-        let granted = data_dir::warrant(&paths, node.stopped(), in_order(&node, &control)).unwrap();
-        let (postmaster, _session) = node.start(Start::Standby).await;
+        let granted = data_dir::removal_permit(&paths, node.stopped(), in_order(&node, &control)).unwrap();
+        let (postmaster, _session) = node.start(StartRole::Standby).await;
         // The permit holds the lock until it is used.
         let used = data_dir::retire(granted);
-        assert!(matches!(&used, Err(CustodyError::Refused(refusal)) if refusal.proof() == 2), "{used:?}");
+        assert!(matches!(&used, Err(DataDirError::Refused(refusal)) if refusal.proof() == 2), "{used:?}");
         let refusal = judged(&paths, proof, asked);
-        assert_eq!(refusal, Refusal::PidFileAlive);
+        assert_eq!(refusal, RemovalRefusal::PidFileAlive);
         assert_eq!(data_dir::identity(&paths.data_dir).unwrap(), before);
         assert!(!paths.beside(".quarantine").exists());
-        start_stop::stop(&paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         // With all checks passed, the directory is moved.
         let kept = fs::read(paths.data_dir.join("base/1/PG_VERSION")).unwrap();
-        let granted = data_dir::warrant(&paths, node.stopped(), in_order(&node, &control)).unwrap();
+        let granted = data_dir::removal_permit(&paths, node.stopped(), in_order(&node, &control)).unwrap();
         let entry = data_dir::retire(granted).unwrap().entry().to_owned();
         assert_eq!(data_dir::identity(&entry.join("data")).unwrap(), before);
         assert_eq!(fs::read(entry.join("data/base/1/PG_VERSION")).unwrap(), kept);
@@ -231,9 +235,9 @@ fn without_any_one_proof_a_real_directory_stays_to_the_inode() {
 
 /// An unfinished bootstrap stays if there is no leader and the store contains the cluster or does
 /// not answer.
-fn bootstrap(node: &Node, control: &ControlFile) {
+fn bootstrap(node: &TestInstance, control: &ControlFile) {
     let data = &node.paths.data_dir;
-    let known = |initialize| Some(coordinator::data_dir::Registered { at: Moment::now(), initialize });
+    let known = |initialize| Some(coordinator::data_dir::RegisteredCluster { at: Moment::now(), initialize });
     for (registered, marked) in [
         (None, true),
         (known(Initialize::Done(control.system_id)), true),
@@ -254,16 +258,16 @@ fn bootstrap(node: &Node, control: &ControlFile) {
 /// P196, P201.
 #[test]
 fn a_clone_is_verified_and_shows_its_progress() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (primary, _postmaster, session) = bench.primary("n1").await;
         let node = bench.node("n2");
-        let order = Order {
+        let order = CloneOptions {
             source: primary.target(),
             system_id: Some(session.system_id()),
-            options: config::Arguments::default(),
+            options: config::ToolArguments::default(),
             version: session.version(),
         };
-        let (told, heard) = watch::channel(Progress::default());
+        let (told, heard) = watch::channel(CloneProgress::default());
         let room = data_dir::make_room(&node.paths).unwrap();
         let complete = clone::clone(&node.paths, room.path(), &order, &told).await.unwrap();
         let seen = *heard.borrow();
@@ -273,18 +277,18 @@ fn a_clone_is_verified_and_shows_its_progress() {
         assert_eq!(controldata::read(&node.paths).await.unwrap().system_id, session.system_id());
         conf::restore_copies(&node.paths).unwrap();
         node.follow(Some(&primary));
-        let (_standby, standby_session) = node.start(Start::Standby).await;
+        let (_standby, standby_session) = node.start(StartRole::Standby).await;
         assert!(standby_session.look().await.unwrap().in_recovery);
 
         // B57, B54: a running server prevents that its directory is moved or replaced.
         let stopped = bench.node("n3").stopped();
         let mut request = crate::data_dir::tests::request(&node.paths);
         request.leadership.as_mut().unwrap().cluster = Some(session.system_id());
-        let error = data_dir::warrant(&node.paths, stopped, request).unwrap_err();
-        assert!(matches!(error, CustodyError::Refused(Refusal::InUse)), "{error}");
-        assert!(matches!(data_dir::make_room(&node.paths).unwrap_err(), CustodyError::Occupied { .. }));
+        let error = data_dir::removal_permit(&node.paths, stopped, request).unwrap_err();
+        assert!(matches!(error, DataDirError::Refused(RemovalRefusal::InUse)), "{error}");
+        assert!(matches!(data_dir::make_room(&node.paths).unwrap_err(), DataDirError::Occupied { .. }));
 
-        let foreign = Order { system_id: Some(SystemId(42)), ..order };
+        let foreign = CloneOptions { system_id: Some(SystemId(42)), ..order };
         let error = clone::clone(&node.paths, &bench.path("other"), &foreign, &told).await.unwrap_err();
         assert!(matches!(error, CloneError::Foreign { .. }), "{error}");
     });
@@ -293,24 +297,24 @@ fn a_clone_is_verified_and_shows_its_progress() {
 /// If the data directory is a link to another disk, the clone goes there and the link stays.
 #[test]
 fn a_clone_follows_a_link() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (primary, _postmaster, session) = bench.primary("n1").await;
         let (node, disk) = (bench.node("n2"), bench.path("disk"));
         std::fs::create_dir(&disk).unwrap();
         std::os::unix::fs::symlink(&disk, &node.paths.data_dir).unwrap();
-        let order = Order {
+        let order = CloneOptions {
             source: primary.target(),
             system_id: Some(session.system_id()),
-            options: config::Arguments::default(),
+            options: config::ToolArguments::default(),
             version: session.version(),
         };
         let room = data_dir::make_room(&node.paths).unwrap();
-        let told = watch::Sender::new(Progress::default());
+        let told = watch::Sender::new(CloneProgress::default());
         let complete = clone::clone(&node.paths, room.path(), &order, &told).await.unwrap();
         data_dir::install(&node.paths, room, complete).unwrap();
         assert!(node.paths.data_dir.is_symlink() && disk.join("PG_VERSION").exists());
         node.follow(Some(&primary));
-        let (_standby, standby_session) = node.start(Start::Standby).await;
+        let (_standby, standby_session) = node.start(StartRole::Standby).await;
         assert!(standby_session.look().await.unwrap().in_recovery);
         until("it waits for more of the log", async || standby_session.look().await.unwrap().quiet).await;
     });
@@ -319,21 +323,24 @@ fn a_clone_follows_a_link() {
 /// F20, B56: a cancelled clone leaves no process.
 #[test]
 fn a_cancelled_clone_is_killed() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (primary, _postmaster, session) = bench.primary("n1").await;
         session
             .simple("CREATE TABLE public.big AS SELECT repeat('x', 1000) FROM generate_series(1, 20000)")
             .await
             .unwrap();
         let node = bench.node("n2");
-        let order = Order {
+        let order = CloneOptions {
             source: primary.target(),
             system_id: Some(session.system_id()),
-            options: config::Arguments::of(config::Tool::Basebackup, &serde_json::json!({"max-rate": "1M"}))
-                .0,
+            options: config::ToolArguments::of(
+                config::PostgresTool::Basebackup,
+                &serde_json::json!({"max-rate": "1M"}),
+            )
+            .0,
             version: session.version(),
         };
-        let (told, mut heard) = watch::channel(Progress::default());
+        let (told, mut heard) = watch::channel(CloneProgress::default());
         let incoming = node.paths.beside(".incoming");
         {
             let work = clone::clone(&node.paths, &incoming, &order, &told);

@@ -2,10 +2,10 @@
 //! user.
 
 mod data_dir_removal;
-mod life;
-mod looking;
-mod places;
+mod directories;
+mod lifecycle;
 mod rejoin;
+mod status;
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -15,20 +15,23 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::postgres::conf::{self, Conf};
-use crate::postgres::query::Terms;
-use crate::postgres::start_stop::{self, Start};
-use crate::postgres::{Conninfo, Found, Login, Paths, Postmaster, Session, Stopped, Target, initdb, process};
+use crate::postgres::query::SessionTimeouts;
+use crate::postgres::start_stop::{self, StartRole};
+use crate::postgres::{
+    ConnectTarget, Conninfo, FoundProcesses, Paths, PostgresLogin, PostgresSession, Postmaster, Stopped,
+    initdb, process,
+};
 
 pub const LONG: Duration = Duration::from_secs(60);
 
 /// The directory of one test, with its instances.
-pub struct Bench {
+pub struct TestDir {
     dir: PathBuf,
     started: Mutex<Vec<Paths>>,
 }
 
 /// One instance.
-pub struct Node {
+pub struct TestInstance {
     pub paths: Paths,
     pub name: String,
     pub parameters: BTreeMap<String, String>,
@@ -36,12 +39,12 @@ pub struct Node {
 
 /// Runs a test with real Postgres. Postgres refuses to run as root, so a test that runs as root
 /// starts itself again as an ordinary user.
-pub fn real<F: AsyncFnOnce(&Bench)>(body: F) {
+pub fn real<F: AsyncFnOnce(&TestDir)>(body: F) {
     if rustix::process::geteuid().is_root() {
         return again_as_ordinary_user(std::any::type_name_of_val(&body));
     }
     let dir = tempfile::Builder::new().prefix("pg").tempdir_in("/tmp").unwrap();
-    let bench = Bench { dir: dir.path().to_owned(), started: Mutex::new(Vec::new()) };
+    let bench = TestDir { dir: dir.path().to_owned(), started: Mutex::new(Vec::new()) };
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         runtime()
@@ -104,9 +107,9 @@ fn bin_dir() -> PathBuf {
     found.expect("PostgreSQL's server programs are missing: apt-get install postgresql")
 }
 
-impl Bench {
+impl TestDir {
     /// Returns an instance that does not exist yet.
-    pub fn node(&self, name: &str) -> Node {
+    pub fn node(&self, name: &str) -> TestInstance {
         let mut paths = Paths::new(self.dir.join(name));
         paths.bin_dir = Some(bin_dir());
         let sockets = self.dir.join(format!("{name}-sockets"));
@@ -123,7 +126,7 @@ impl Bench {
             ("fsync", "off"),
         ];
         self.started.lock().unwrap().push(paths.clone());
-        Node {
+        TestInstance {
             paths,
             name: name.to_owned(),
             parameters: parameters.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
@@ -131,18 +134,22 @@ impl Bench {
     }
 
     /// Creates a cluster and starts it as a primary.
-    pub async fn primary(&self, name: &str) -> (Node, Postmaster, Session) {
+    pub async fn primary(&self, name: &str) -> (TestInstance, Postmaster, PostgresSession) {
         let node = self.node(name);
-        initdb::initdb(&node.paths, &node.paths.data_dir, &config::Arguments::default(), &node.login())
+        initdb::initdb(&node.paths, &node.paths.data_dir, &config::ToolArguments::default(), &node.login())
             .await
             .unwrap();
         conf::write(&node.paths, &node.conf(None)).unwrap();
-        let (postmaster, session) = node.start(Start::Primary).await;
+        let (postmaster, session) = node.start(StartRole::Primary).await;
         (node, postmaster, session)
     }
 
     /// Clones a running instance and starts the copy as its standby.
-    pub async fn standby(&self, name: &str, of: &Node) -> (Node, Postmaster, Session) {
+    pub async fn standby(
+        &self,
+        name: &str,
+        of: &TestInstance,
+    ) -> (TestInstance, Postmaster, PostgresSession) {
         let node = self.node(name);
         let output = crate::os::program::Program::new(of.paths.program("pg_basebackup"))
             .args(["--checkpoint=fast", "--no-sync", "--wal-method=stream", "-D"])
@@ -150,7 +157,7 @@ impl Bench {
             .arg(format!("--dbname={}", Conninfo::to(&of.target(), None).text(150_000)));
         output.succeed(LONG).await.unwrap();
         node.follow(Some(of));
-        let (postmaster, session) = node.start(Start::Standby).await;
+        let (postmaster, session) = node.start(StartRole::Standby).await;
         (node, postmaster, session)
     }
 
@@ -159,20 +166,25 @@ impl Bench {
     }
 }
 
-impl Node {
-    pub fn login(&self) -> Login {
-        Login { user: "admin".into(), ..Login::default() }
+impl TestInstance {
+    pub fn login(&self) -> PostgresLogin {
+        PostgresLogin { user: "admin".into(), ..PostgresLogin::default() }
     }
 
     pub fn sockets(&self) -> &str {
         self.parameters.get("unix_socket_directories").unwrap()
     }
 
-    pub fn target(&self) -> Target {
-        Target { host: self.sockets().into(), port: 5432, database: "postgres".into(), login: self.login() }
+    pub fn target(&self) -> ConnectTarget {
+        ConnectTarget {
+            host: self.sockets().into(),
+            port: 5432,
+            database: "postgres".into(),
+            login: self.login(),
+        }
     }
 
-    pub fn conf(&self, upstream: Option<&Node>) -> Conf {
+    pub fn conf(&self, upstream: Option<&TestInstance>) -> Conf {
         let info = upstream.map(|node| Conninfo::primary(&node.target(), &self.name, None, None));
         Conf {
             parameters: self.parameters.clone(),
@@ -182,28 +194,28 @@ impl Node {
     }
 
     /// Writes the configuration files of a standby of `upstream`.
-    pub fn follow(&self, upstream: Option<&Node>) {
+    pub fn follow(&self, upstream: Option<&TestInstance>) {
         conf::write(&self.paths, &self.conf(upstream)).unwrap();
     }
 
     /// Returns the proof that no process of the instance runs.
     pub fn stopped(&self) -> Stopped {
         match process::find(&self.paths).unwrap() {
-            Found::Nothing(proof) => proof,
+            FoundProcesses::Nothing(proof) => proof,
             other => panic!("{other:?}"),
         }
     }
 
-    pub async fn start(&self, start: Start) -> (Postmaster, Session) {
+    pub async fn start(&self, start: StartRole) -> (Postmaster, PostgresSession) {
         let line = conf::command_line(&self.parameters);
         let postmaster = start_stop::start(&self.paths, self.stopped(), start, &line, || true).await.unwrap();
         start_stop::wait_ready(&self.paths, &postmaster, LONG).await.unwrap();
         (postmaster, self.session().await)
     }
 
-    pub async fn session(&self) -> Session {
-        let terms = Terms { deadline: LONG, statement_timeout: LONG };
-        Session::open(&self.target(), terms).await.unwrap()
+    pub async fn session(&self) -> PostgresSession {
+        let terms = SessionTimeouts { deadline: LONG, statement_timeout: LONG };
+        PostgresSession::open(&self.target(), terms).await.unwrap()
     }
 }
 

@@ -1,32 +1,37 @@
 //! Tests diverged servers: timeline history, crash recovery, WAL backup and rewind. Also tests a
 //! change of the upstream, and slots.
 
-use coordinator::{LeaderHistory, Lineage as Verdict};
+use coordinator::{HistoryComparison, LeaderHistory};
 use dcs::{Epoch, Lsn, Moment, Timeline};
 use rustix::process::Signal;
 
-use super::{Bench, real};
-use super::{LONG, Node, until};
+use super::{LONG, TestInstance, until};
+use super::{TestDir, real};
 use crate::data_dir;
 use crate::data_dir::WalBackup;
 use crate::jobs::repair;
-use crate::jobs::repair::RewindOrder;
-use crate::postgres::controldata::{ControlFile, State};
+use crate::jobs::repair::RewindOptions;
+use crate::postgres::controldata::{ControlFile, DbState};
 use crate::postgres::promote::promote;
-use crate::postgres::replication::{Followed, Lineage};
-use crate::postgres::start_stop::{Start, Stop};
-use crate::postgres::unfinished::Work;
+use crate::postgres::replication::{TimelineHistory, UpstreamChange};
+use crate::postgres::start_stop::{ShutdownMode, StartRole};
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{
-    Session, conf, controldata, process, promote, replication, slots, start_stop, waldump,
+    PostgresSession, conf, controldata, process, promote, replication, slots, start_stop, waldump,
 };
 
-async fn caught_up(primary: &Session, standby: &Session) {
+async fn caught_up(primary: &PostgresSession, standby: &PostgresSession) {
     let end = primary.look().await.unwrap().write;
     until("the standby has replayed everything", async || standby.look().await.unwrap().replayed >= end)
         .await;
 }
 
-fn verdict(control: &ControlFile, end: Lsn, was_primary: bool, leader: &Lineage) -> Verdict {
+fn verdict(
+    control: &ControlFile,
+    end: Lsn,
+    was_primary: bool,
+    leader: &TimelineHistory,
+) -> HistoryComparison {
     let history = LeaderHistory {
         member: config::NodeName::new("n2").unwrap(),
         epoch: Epoch(1),
@@ -37,10 +42,10 @@ fn verdict(control: &ControlFile, end: Lsn, was_primary: bool, leader: &Lineage)
     coordinator::lineage(control.timeline, end, was_primary, &[], &history)
 }
 
-fn order(leader: &Node, floor: Lsn) -> RewindOrder {
-    RewindOrder {
+fn order(leader: &TestInstance, floor: Lsn) -> RewindOptions {
+    RewindOptions {
         source: leader.target(),
-        options: config::Arguments::default(),
+        options: config::ToolArguments::default(),
         restore_command: None,
         archive_command: None,
         version: 150_000,
@@ -48,20 +53,21 @@ fn order(leader: &Node, floor: Lsn) -> RewindOrder {
     }
 }
 
-async fn capsule_before(node: &Node, control: &ControlFile, fork: Lsn) -> WalBackup {
+async fn capsule_before(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
     let from = waldump::checkpoint_before(&node.paths, control, fork).await.unwrap();
-    data_dir::capsule(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from).unwrap()
+    data_dir::saved_wal(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from)
+        .unwrap()
 }
 
 /// After a switchover, the shutdown checkpoint of the old primary ends where the new timeline
 /// begins. So it can follow without a rewind.
 #[test]
 fn a_former_primary_follows_after_a_clean_handover() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (old, old_postmaster, old_session) = bench.primary("n1").await;
         let (new, new_postmaster, new_session) = bench.standby("n2", &old).await;
         caught_up(&old_session, &new_session).await;
-        start_stop::stop(&old.paths, &old_postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         promote(&new.paths, &new_postmaster, &new_session, LONG, || true).await.unwrap();
         new_session.checkpoint(LONG).await.unwrap();
         let leader = replication::lineage(&new_session).await.unwrap();
@@ -71,10 +77,10 @@ fn a_former_primary_follows_after_a_clean_handover() {
         let control = controldata::read(&old.paths).await.unwrap();
         let end = waldump::end_of_checkpoint(&old.paths, &control).await.unwrap();
         assert_eq!(leader.switches.first().unwrap().at, end);
-        assert_eq!(verdict(&control, end, true, &leader), Verdict::Agrees);
+        assert_eq!(verdict(&control, end, true, &leader), HistoryComparison::Agrees);
         let began = Moment::now();
         old.follow(Some(&new));
-        let (_postmaster, session) = old.start(Start::Standby).await;
+        let (_postmaster, session) = old.start(StartRole::Standby).await;
         until("it streams", async || session.look().await.unwrap().receiver.is_some()).await;
         println!("old primary streams again after {:?}", Moment::now().since(began));
         new_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
@@ -87,7 +93,7 @@ fn a_former_primary_follows_after_a_clean_handover() {
 /// it has the rows of the new primary. Its own rows are only in the WAL backup.
 #[test]
 fn a_diverged_primary_is_rewound() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (old, old_postmaster, old_session) = bench.primary("n1").await;
         old_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         let (new, new_postmaster, new_session) = bench.standby("n2", &old).await;
@@ -103,36 +109,36 @@ fn a_diverged_primary_is_rewound() {
 
         let began = Moment::now();
         let control = controldata::read(&old.paths).await.unwrap();
-        assert_eq!(control.state, State::InProduction);
+        assert_eq!(control.state, DbState::InProduction);
         let leader = replication::lineage(&new_session).await.unwrap();
         let fork = leader.switches.first().unwrap().at;
-        let capsule = capsule_before(&old, &control, fork).await;
-        assert!(capsule.directory().join("fork-wal/global/pg_control").exists());
-        repair::run_crash_recovery(&old.paths, &stopped, &capsule, None, LONG).await.unwrap();
+        let saved_wal = capsule_before(&old, &control, fork).await;
+        assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
+        repair::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         println!("crash recovery done after {:?}", Moment::now().since(began));
         let control = controldata::read(&old.paths).await.unwrap();
         let end = waldump::end_of_checkpoint(&old.paths, &control).await.unwrap();
-        let Verdict::Diverged { fork: found } = verdict(&control, end, true, &leader) else {
+        let HistoryComparison::Diverged { fork: found } = verdict(&control, end, true, &leader) else {
             panic!("it agrees")
         };
         assert_eq!(found, fork);
 
         new_session.checkpoint(LONG).await.unwrap();
         assert!(replication::lineage(&new_session).await.unwrap().settled);
-        let capsule = capsule_before(&old, &control, fork).await;
-        let copied = std::fs::read_dir(capsule.directory().join("fork-wal/pg_wal")).unwrap().count();
+        let saved_wal = capsule_before(&old, &control, fork).await;
+        let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the capsule");
         let rewinding = Moment::now();
-        repair::run_pg_rewind(&old.paths, &stopped, &capsule, &order(&new, floor)).await.unwrap();
+        repair::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, floor)).await.unwrap();
         println!(
             "rewound in {:?}, {:?} after the crash",
             Moment::now().since(rewinding),
             Moment::now().since(began)
         );
-        let mark = Work::Rewind.read(&old.paths).unwrap().unwrap();
+        let mark = UnfinishedWork::Rewind.read(&old.paths).unwrap().unwrap();
         assert!(mark.done && mark.floor == Some(floor.0));
         old.follow(Some(&new));
-        let (_postmaster, session) = old.start(Start::Standby).await;
+        let (_postmaster, session) = old.start(StartRole::Standby).await;
         caught_up(&new_session, &session).await;
         println!("caught up {:?} after the crash", Moment::now().since(began));
         let rows = session.simple("SELECT i FROM public.t").await.unwrap();
@@ -143,41 +149,44 @@ fn a_diverged_primary_is_rewound() {
 /// A diverged primary is started as a standby and receives the history file of the leader's
 /// timeline, which it cannot follow. With that file, Postgres would not start again.
 #[test]
-fn a_standby_starts_beside_the_history_of_a_stranger() {
-    real(async |bench: &Bench| {
+fn a_standby_starts_beside_a_foreign_history_file() {
+    real(async |bench: &TestDir| {
         let (old, old_postmaster, old_session) = bench.primary("n1").await;
         let (new, new_postmaster, new_session) = bench.standby("n2", &old).await;
         caught_up(&old_session, &new_session).await;
         promote(&new.paths, &new_postmaster, &new_session, LONG, || true).await.unwrap();
         old_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
-        start_stop::stop(&old.paths, &old_postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
 
         old.follow(Some(&new));
-        let (postmaster, session) = old.start(Start::Standby).await;
+        let (postmaster, session) = old.start(StartRole::Standby).await;
         let history = old.paths.data_dir.join("pg_wal/00000002.history");
         until("it has heard of timeline 2", async || history.exists()).await;
         drop(session);
-        start_stop::stop(&old.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&old.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
 
         let (own, reached) = controldata::read(&old.paths).await.unwrap().reached();
-        assert_eq!(promote::forget_strangers(&old.paths, own, reached).unwrap(), [2]);
-        let (_postmaster, session) = old.start(Start::Standby).await;
+        assert_eq!(promote::remove_foreign_histories(&old.paths, own, reached).unwrap(), [2]);
+        let (_postmaster, session) = old.start(StartRole::Standby).await;
         assert_eq!(session.look().await.unwrap().timeline, Timeline(1));
 
         let (own, reached) = controldata::read(&new.paths).await.unwrap().reached();
-        assert!(promote::forget_strangers(&new.paths, own, reached).unwrap().is_empty(), "its own stays");
+        assert!(
+            promote::remove_foreign_histories(&new.paths, own, reached).unwrap().is_empty(),
+            "its own stays"
+        );
     });
 }
 
 /// P233, F100: the rewind needs WAL that was recycled, and gets it from the archive.
 #[test]
 fn missing_wal_is_restored_for_a_rewind() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let archive = bench.path("archive");
         std::fs::create_dir(&archive).unwrap();
         let (mut old, postmaster, session) = bench.primary("n1").await;
         drop(session);
-        start_stop::stop(&old.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&old.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let restore = format!("cp {}/%f %p", archive.display());
         for (name, value) in [
             ("archive_mode", "on"),
@@ -188,7 +197,7 @@ fn missing_wal_is_restored_for_a_rewind() {
             old.parameters.insert(name.into(), value.into());
         }
         old.follow(None);
-        let (old_postmaster, old_session) = old.start(Start::Primary).await;
+        let (old_postmaster, old_session) = old.start(StartRole::Primary).await;
         let (new, new_postmaster, new_session) = bench.standby("n2", &old).await;
         caught_up(&old_session, &new_session).await;
         promote(&new.paths, &new_postmaster, &new_session, LONG, || true).await.unwrap();
@@ -204,15 +213,15 @@ fn missing_wal_is_restored_for_a_rewind() {
         })
         .await;
         drop(old_session);
-        let halted = start_stop::stop(&old.paths, &old_postmaster, Stop::Fast, LONG).await.unwrap();
+        let halted = start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         new_session.checkpoint(LONG).await.unwrap();
         let control = controldata::read(&old.paths).await.unwrap();
-        let capsule = capsule_before(&old, &control, fork).await;
+        let saved_wal = capsule_before(&old, &control, fork).await;
         let mut order = order(&new, control.checkpoint);
         order.restore_command = Some(restore);
-        repair::run_pg_rewind(&old.paths, &halted.proof, &capsule, &order).await.unwrap();
+        repair::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
         old.follow(Some(&new));
-        let (_postmaster, session) = old.start(Start::Standby).await;
+        let (_postmaster, session) = old.start(StartRole::Standby).await;
         caught_up(&new_session, &session).await;
     });
 }
@@ -220,19 +229,22 @@ fn missing_wal_is_restored_for_a_rewind() {
 /// F15: a failed rewind leaves its mark, so that no server is started on the directory.
 #[test]
 fn a_failed_rewind_leaves_its_mark() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         drop(session);
-        let halted = start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let capsule = capsule_before(&node, &control, control.checkpoint).await;
+        let saved_wal = capsule_before(&node, &control, control.checkpoint).await;
         let nobody = bench.node("n2");
-        let error = repair::run_pg_rewind(&node.paths, &halted.proof, &capsule, &order(&nobody, Lsn(7)))
+        let error = repair::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&nobody, Lsn(7)))
             .await
             .unwrap_err();
         assert!(error.to_string().contains("pg_rewind failed"), "{error}");
         assert!(
-            Work::Rewind.read(&node.paths).unwrap().is_some_and(|mark| !mark.done && mark.floor == Some(7))
+            UnfinishedWork::Rewind
+                .read(&node.paths)
+                .unwrap()
+                .is_some_and(|mark| !mark.done && mark.floor == Some(7))
         );
     });
 }
@@ -240,8 +252,8 @@ fn a_failed_rewind_leaves_its_mark() {
 /// The postmaster has ended, but its parent has not collected it. Its PID still exists, so Postgres
 /// would refuse to start.
 #[test]
-fn a_pid_file_of_a_dead_postmaster_hurts_nobody() {
-    real(async |bench: &Bench| {
+fn a_pid_file_of_a_dead_postmaster_is_harmless() {
+    real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         drop(session);
         postmaster.signal(Signal::KILL).unwrap();
@@ -252,10 +264,10 @@ fn a_pid_file_of_a_dead_postmaster_hurts_nobody() {
         let stale = format!("{}\n{}", dead.id(), file.split_once('\n').unwrap().1);
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let capsule = capsule_before(&node, &control, control.redo).await;
-        repair::run_crash_recovery(&node.paths, &stopped, &capsule, None, LONG).await.unwrap();
+        let saved_wal = capsule_before(&node, &control, control.redo).await;
+        repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
-        node.start(Start::Primary).await;
+        node.start(StartRole::Primary).await;
         dead.wait().unwrap();
     });
 }
@@ -263,16 +275,16 @@ fn a_pid_file_of_a_dead_postmaster_hurts_nobody() {
 /// P231, F128: crash recovery of a restored backup is refused, and no file changes.
 #[test]
 fn a_restored_backup_is_not_recovered_alone() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         drop(session);
-        let halted = start_stop::stop(&node.paths, &postmaster, Stop::Immediate, LONG).await.unwrap();
+        let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let capsule = capsule_before(&node, &control, control.redo).await;
+        let saved_wal = capsule_before(&node, &control, control.redo).await;
         std::fs::write(node.paths.data_dir.join("backup_label"), "START WAL LOCATION: 0/1 (file x)\n")
             .unwrap();
         let error =
-            repair::run_crash_recovery(&node.paths, &halted.proof, &capsule, None, LONG).await.unwrap_err();
+            repair::run_crash_recovery(&node.paths, &halted.proof, &saved_wal, None, LONG).await.unwrap_err();
         assert!(error.to_string().contains("backup_label"), "{error}");
         assert_eq!(controldata::read(&node.paths).await.unwrap(), control);
     });
@@ -281,7 +293,7 @@ fn a_restored_backup_is_not_recovered_alone() {
 /// Finds the end of a crashed primary's WAL, and quickly even if it is the end of the last segment.
 #[test]
 fn the_end_of_a_crashed_log_is_found() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         for _ in 0..3 {
@@ -304,13 +316,13 @@ fn the_end_of_a_crashed_log_is_found() {
         let copy = bench.node("n2");
         let (third, _postmaster, session) = bench.primary("n3").await;
         let source = third.target();
-        let order = crate::postgres::clone::Order {
+        let order = crate::postgres::clone::CloneOptions {
             source,
             system_id: Some(session.system_id()),
-            options: config::Arguments::default(),
+            options: config::ToolArguments::default(),
             version: session.version(),
         };
-        let (told, _heard) = tokio::sync::watch::channel(crate::postgres::progress::Progress::default());
+        let (told, _heard) = tokio::sync::watch::channel(crate::postgres::progress::CloneProgress::default());
         let room = data_dir::make_room(&copy.paths).unwrap();
         let complete = crate::postgres::clone::clone(&copy.paths, room.path(), &order, &told).await.unwrap();
         data_dir::install(&copy.paths, room, complete).unwrap();
@@ -325,16 +337,16 @@ fn the_end_of_a_crashed_log_is_found() {
 /// P237: WAL that Postgres has not archived is archived before a rewind can remove it.
 #[test]
 fn ready_segments_are_archived_first() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         session.simple("ALTER SYSTEM SET archive_mode = on").await.unwrap();
         session.simple("ALTER SYSTEM SET archive_command = 'false'").await.unwrap();
         drop(session);
-        start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
-        let (postmaster, session) = node.start(Start::Primary).await;
+        start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
+        let (postmaster, session) = node.start(StartRole::Primary).await;
         session.simple("SELECT pg_switch_wal()").await.unwrap();
         drop(session);
-        start_stop::stop(&node.paths, &postmaster, Stop::Immediate, LONG).await.unwrap();
+        start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         let set = crate::jobs::archive::read_parameter(&node.paths, "archive_command").await;
         assert_eq!(set.as_deref(), Some("false"), "wherever it was set");
         let archive = bench.path("archive");
@@ -354,17 +366,17 @@ fn ready_segments_are_archived_first() {
 /// would fail for them, as if the archive had a gap.
 #[test]
 fn crash_recovery_remembers_what_is_archived() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let archive = bench.path("archive");
         std::fs::create_dir(&archive).unwrap();
         let (mut node, postmaster, session) = bench.primary("n1").await;
         drop(session);
-        start_stop::stop(&node.paths, &postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let command = format!("test ! -f {0}/%f && cp %p {0}/%f", archive.display());
         node.parameters.insert("archive_mode".into(), "on".into());
         node.parameters.insert("archive_command".into(), command.clone());
         node.follow(None);
-        let (postmaster, session) = node.start(Start::Primary).await;
+        let (postmaster, session) = node.start(StartRole::Primary).await;
         session.simple("SELECT pg_switch_wal()").await.unwrap();
         let first = node.paths.wal().join("archive_status/000000010000000000000001.done");
         until("the first segment is archived", async || first.exists()).await;
@@ -372,8 +384,8 @@ fn crash_recovery_remembers_what_is_archived() {
         postmaster.signal(Signal::KILL).unwrap();
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let capsule = capsule_before(&node, &control, control.redo).await;
-        repair::run_crash_recovery(&node.paths, &stopped, &capsule, Some(&command), LONG).await.unwrap();
+        let saved_wal = capsule_before(&node, &control, control.redo).await;
+        repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, Some(&command), LONG).await.unwrap();
         assert!(first.exists() && !first.with_extension("ready").exists());
         let left = crate::jobs::archive::archive_ready(&node.paths, &command, None, || true).await;
         assert_eq!(left.unwrap(), Vec::<String>::new(), "no false alarm");
@@ -383,21 +395,21 @@ fn crash_recovery_remembers_what_is_archived() {
 /// P238: a reload changes the upstream. The postmaster stays the same.
 #[test]
 fn a_standby_changes_its_source_without_a_restart() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (first, _p1, s1) = bench.primary("n1").await;
         let (second, p2, s2) = bench.standby("n2", &first).await;
         let (third, p3, s3) = bench.standby("n3", &first).await;
         caught_up(&s1, &s2).await;
         caught_up(&s1, &s3).await;
-        let Ok(process::Found::Running(first_postmaster)) = process::find(&first.paths) else {
+        let Ok(process::FoundProcesses::Running(first_postmaster)) = process::find(&first.paths) else {
             panic!("gone")
         };
-        start_stop::stop(&first.paths, &first_postmaster, Stop::Fast, LONG).await.unwrap();
+        start_stop::stop(&first.paths, &first_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         promote(&second.paths, &p2, &s2, LONG, || true).await.unwrap();
         let began = Moment::now();
         let conf = third.conf(Some(&second));
         let followed = replication::follow(&third.paths, &conf, &p3, 150_000).await.unwrap();
-        assert_eq!(followed, Followed::Reloaded);
+        assert_eq!(followed, UpstreamChange::Reloaded);
         until("it streams from the new primary", async || {
             let receiver = s3.look().await.unwrap().receiver;
             receiver.is_some_and(|receiver| {
@@ -406,14 +418,19 @@ fn a_standby_changes_its_source_without_a_restart() {
         })
         .await;
         println!("following the new primary after {:?}", Moment::now().since(began));
-        assert_eq!(replication::follow(&third.paths, &conf, &p3, 150_000).await.unwrap(), Followed::Already);
+        assert_eq!(
+            replication::follow(&third.paths, &conf, &p3, 150_000).await.unwrap(),
+            UpstreamChange::Already
+        );
         s2.simple("CREATE TABLE public.t (i int)").await.unwrap();
         caught_up(&s2, &s3).await;
-        let process::Found::Running(same) = process::find(&third.paths).unwrap() else { panic!("gone") };
+        let process::FoundProcesses::Running(same) = process::find(&third.paths).unwrap() else {
+            panic!("gone")
+        };
         assert_eq!((same.pid(), same.started()), (p3.pid(), p3.started()));
         assert_eq!(
             replication::follow(&third.paths, &third.conf(None), &p3, 120_000).await.unwrap(),
-            Followed::NeedsRestart
+            UpstreamChange::NeedsRestart
         );
         conf::save_copies(&third.paths).unwrap();
     });
@@ -422,14 +439,14 @@ fn a_standby_changes_its_source_without_a_restart() {
 /// P257, P258: slots on a primary and a standby. They can only be advanced.
 #[test]
 fn slots_are_created_advanced_and_dropped() {
-    real(async |bench: &Bench| {
+    real(async |bench: &TestDir| {
         let (primary, _p1, s1) = bench.primary("n1").await;
         let (_standby, _p2, s2) = bench.standby("n2", &primary).await;
         for session in [&s1, &s2] {
             assert!(slots::create(session, "n3").await.unwrap());
             assert!(!slots::create(session, "n3").await.unwrap());
         }
-        let of = async |session: &Session| session.look().await.unwrap().slots.first().cloned();
+        let of = async |session: &PostgresSession| session.look().await.unwrap().slots.first().cloned();
         let before = of(&s2).await.unwrap().restart.unwrap();
         s1.simple("CREATE TABLE public.t (i int); SELECT pg_switch_wal()").await.unwrap();
         caught_up(&s1, &s2).await;

@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 use crate::store::StoreError;
 use crate::store::etcd::channel;
 use crate::store::etcd::error::wants_no_login;
-use crate::tls::Servers;
+use crate::tls::ServerVerifier;
 
 /// Timeout for a connection to one server.
 pub(crate) const CONNECT: Duration = Duration::from_secs(1);
@@ -25,13 +25,13 @@ const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Credentials and certificates.
-pub(crate) struct Access {
+pub(crate) struct EtcdCredentials {
     user: Option<(String, Secret)>,
     cacert: Option<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
 }
 
-impl Access {
+impl EtcdCredentials {
     pub fn new(config: &EtcdConfig) -> Result<Self, StoreError> {
         let identity = match (&config.cert, &config.key) {
             (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
@@ -48,7 +48,7 @@ impl Access {
     }
 
     /// Creates a client for one server. It sends a request only if a user is configured.
-    pub async fn connect(&self, url: &str) -> Result<Client, Failed> {
+    pub async fn connect(&self, url: &str) -> Result<Client, EtcdConnectError> {
         let options = ConnectOptions::new().with_require_leader(true);
         let Some((name, password)) = &self.user else {
             return self.open(url, options).await;
@@ -56,7 +56,7 @@ impl Access {
         let with_user =
             options.clone().with_user(name.as_str(), password.reveal()).with_auto_token_refresh(true);
         match self.open(url, with_user).await {
-            Err(Failed::Etcd(error)) if wants_no_login(&error) => {
+            Err(EtcdConnectError::Etcd(error)) if wants_no_login(&error) => {
                 tracing::warn!(
                     "etcd at {url} has authentication disabled: our user and password are not used"
                 );
@@ -66,14 +66,14 @@ impl Access {
         }
     }
 
-    async fn open(&self, url: &str, options: ConnectOptions) -> Result<Client, Failed> {
-        let settings = |why| Failed::Settings(StoreError::Settings(why));
+    async fn open(&self, url: &str, options: ConnectOptions) -> Result<Client, EtcdConnectError> {
+        let settings = |why| EtcdConnectError::Settings(StoreError::Settings(why));
         let channel = match url.starts_with("https://") {
             true => channel::over_tls(url, self.tls().map_err(settings)?),
             false => channel::plain(url),
         };
         let channel = channel.map_err(settings)?;
-        Client::from_channel(channel, Some(options)).await.map_err(Failed::Etcd)
+        Client::from_channel(channel, Some(options)).await.map_err(EtcdConnectError::Etcd)
     }
 
     fn tls(&self) -> Result<ClientConfig, String> {
@@ -95,7 +95,7 @@ impl Access {
             });
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-        let believed = Servers {
+        let believed = ServerVerifier {
             chain: Some(chain.map_err(|error| error.to_string())?),
             trusted,
             is_name_checked: true,
@@ -116,7 +116,7 @@ impl Access {
 }
 
 /// Why a client could not be created.
-pub(crate) enum Failed {
+pub(crate) enum EtcdConnectError {
     Settings(StoreError),
     Etcd(Error),
 }

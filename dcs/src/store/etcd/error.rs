@@ -7,7 +7,7 @@ use crate::store::StoreError;
 
 /// Meaning of a failed request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ErrorClass {
     /// The request was not executed. Another server may accept it.
     NotSent(String),
     /// The request may have been executed.
@@ -33,7 +33,7 @@ const ALREADY_EXISTS: i32 = 6;
 const FAILED_PRECONDITION: i32 = 9;
 const UNIMPLEMENTED: i32 = 12;
 
-impl Outcome {
+impl ErrorClass {
     /// Creates the outcome of an attempt without an answer. The time of the attempt is not
     /// mentioned, because it is only a part of the request's timeout.
     pub fn silent(url: &str, was_sent: bool) -> Self {
@@ -42,15 +42,17 @@ impl Outcome {
 }
 
 /// Classifies an error of etcd-client.
-pub(crate) fn outcome(error: &Error) -> Outcome {
+pub(crate) fn outcome(error: &Error) -> ErrorClass {
     match error {
         Error::GRpcStatus(status) => by_status(status.code() as i32, &with_causes(status.message(), status)),
-        Error::LeaseKeepAliveError(why) if why.contains("not found") => Outcome::Final(StoreError::LeaseGone),
-        Error::InvalidArgs(why) => Outcome::Final(StoreError::Settings(why.clone())),
-        Error::InvalidUri(why) => Outcome::Final(StoreError::Settings(why.to_string())),
-        Error::EndpointError(why) => Outcome::NotSent(why.clone()),
-        Error::TransportError(why) => Outcome::Doubtful(with_causes(&why.to_string(), why)),
-        other => Outcome::Doubtful(other.to_string()),
+        Error::LeaseKeepAliveError(why) if why.contains("not found") => {
+            ErrorClass::Final(StoreError::LeaseGone)
+        }
+        Error::InvalidArgs(why) => ErrorClass::Final(StoreError::Settings(why.clone())),
+        Error::InvalidUri(why) => ErrorClass::Final(StoreError::Settings(why.to_string())),
+        Error::EndpointError(why) => ErrorClass::NotSent(why.clone()),
+        Error::TransportError(why) => ErrorClass::Doubtful(with_causes(&why.to_string(), why)),
+        other => ErrorClass::Doubtful(other.to_string()),
     }
 }
 
@@ -71,22 +73,22 @@ fn with_causes(first: &str, error: &dyn std::error::Error) -> String {
     text
 }
 
-fn by_status(code: i32, message: &str) -> Outcome {
+fn by_status(code: i32, message: &str) -> ErrorClass {
     let text = message.to_owned();
     match code {
-        UNAUTHENTICATED | PERMISSION_DENIED => Outcome::Auth(text),
-        INVALID_ARGUMENT if is_about_login(message) => Outcome::Auth(text),
-        NOT_FOUND if message.contains("lease not found") => Outcome::Final(StoreError::LeaseGone),
-        RESOURCE_EXHAUSTED if message.contains("space exceeded") => Outcome::Final(StoreError::NoSpace),
-        OUT_OF_RANGE if message.contains("compacted") => Outcome::Final(StoreError::Gap(text)),
+        UNAUTHENTICATED | PERMISSION_DENIED => ErrorClass::Auth(text),
+        INVALID_ARGUMENT if is_about_login(message) => ErrorClass::Auth(text),
+        NOT_FOUND if message.contains("lease not found") => ErrorClass::Final(StoreError::LeaseGone),
+        RESOURCE_EXHAUSTED if message.contains("space exceeded") => ErrorClass::Final(StoreError::NoSpace),
+        OUT_OF_RANGE if message.contains("compacted") => ErrorClass::Final(StoreError::Gap(text)),
         // A damaged or overloaded member does not execute the request, but other members may.
-        DATA_LOSS => Outcome::NotSent(text),
-        RESOURCE_EXHAUSTED if message.contains("too many requests") => Outcome::NotSent(text),
+        DATA_LOSS => ErrorClass::NotSent(text),
+        RESOURCE_EXHAUSTED if message.contains("too many requests") => ErrorClass::NotSent(text),
         // The code depends on the version of etcd, for example if a learner refuses a request.
-        UNAVAILABLE | FAILED_PRECONDITION if never_left(message) => Outcome::NotSent(text),
+        UNAVAILABLE | FAILED_PRECONDITION if never_left(message) => ErrorClass::NotSent(text),
         INVALID_ARGUMENT | NOT_FOUND | ALREADY_EXISTS | FAILED_PRECONDITION | OUT_OF_RANGE
-        | RESOURCE_EXHAUSTED | UNIMPLEMENTED => Outcome::Final(StoreError::Refused(text)),
-        _ => Outcome::Doubtful(text),
+        | RESOURCE_EXHAUSTED | UNIMPLEMENTED => ErrorClass::Final(StoreError::Refused(text)),
+        _ => ErrorClass::Doubtful(text),
     }
 }
 
@@ -120,30 +122,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_never_left_counts_as_not_sent() {
-        assert!(matches!(by_status(14, "tcp connect error"), Outcome::NotSent(_)));
-        assert!(matches!(by_status(14, "etcdserver: no leader"), Outcome::NotSent(_)));
+    fn only_requests_that_never_left_count_as_not_sent() {
+        assert!(matches!(by_status(14, "tcp connect error"), ErrorClass::NotSent(_)));
+        assert!(matches!(by_status(14, "etcdserver: no leader"), ErrorClass::NotSent(_)));
         // A voter accepts this request.
         for code in [14, 9] {
             let learner = by_status(code, "etcdserver: rpc not supported for learner");
-            assert!(matches!(learner, Outcome::NotSent(_)), "{code}");
+            assert!(matches!(learner, ErrorClass::NotSent(_)), "{code}");
         }
         for message in ["etcdserver: request timed out", "etcdserver: leader changed", "transport is closing"]
         {
-            assert!(matches!(by_status(14, message), Outcome::Doubtful(_)), "{message}");
+            assert!(matches!(by_status(14, message), ErrorClass::Doubtful(_)), "{message}");
         }
-        assert!(matches!(by_status(1, "Timeout expired"), Outcome::Doubtful(_)));
-        assert!(matches!(by_status(2, "transport error"), Outcome::Doubtful(_)));
+        assert!(matches!(by_status(1, "Timeout expired"), ErrorClass::Doubtful(_)));
+        assert!(matches!(by_status(2, "transport error"), ErrorClass::Doubtful(_)));
     }
 
     #[test]
     fn a_cause_is_told_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("{0}")]
-        struct Layer(&'static str, #[source] Option<Box<Layer>>);
+        struct LayeredError(&'static str, #[source] Option<Box<LayeredError>>);
         let refused = "Connection refused (os error 111)";
-        let cause = Layer("transport error", Some(Box::new(Layer(refused, None))));
-        let told = with_causes(refused, &Layer(refused, Some(Box::new(cause))));
+        let cause = LayeredError("transport error", Some(Box::new(LayeredError(refused, None))));
+        let told = with_causes(refused, &LayeredError(refused, Some(Box::new(cause))));
         assert_eq!(told, refused);
     }
 
@@ -152,17 +154,17 @@ mod tests {
         // F85, P040
         assert_eq!(
             by_status(8, "etcdserver: mvcc: database space exceeded"),
-            Outcome::Final(StoreError::NoSpace)
+            ErrorClass::Final(StoreError::NoSpace)
         );
         assert_eq!(
             by_status(5, "etcdserver: requested lease not found"),
-            Outcome::Final(StoreError::LeaseGone)
+            ErrorClass::Final(StoreError::LeaseGone)
         );
-        assert!(matches!(by_status(16, "etcdserver: invalid auth token"), Outcome::Auth(_)));
-        assert!(matches!(by_status(3, "etcdserver: user name is empty"), Outcome::Auth(_)));
+        assert!(matches!(by_status(16, "etcdserver: invalid auth token"), ErrorClass::Auth(_)));
+        assert!(matches!(by_status(3, "etcdserver: user name is empty"), ErrorClass::Auth(_)));
         assert!(matches!(
             by_status(3, "etcdserver: request is too large"),
-            Outcome::Final(StoreError::Refused(_))
+            ErrorClass::Final(StoreError::Refused(_))
         ));
     }
 }

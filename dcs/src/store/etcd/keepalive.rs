@@ -6,26 +6,26 @@ use std::sync::Arc;
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::store::etcd::error::{Outcome, outcome};
-use crate::store::etcd::pool::{Endpoint, Pool};
-use crate::store::etcd::retry::Attempts;
-use crate::store::{Patience, StoreError};
+use crate::store::etcd::error::{ErrorClass, outcome};
+use crate::store::etcd::pool::{EndpointPool, EtcdEndpoint};
+use crate::store::etcd::retry::RequestAttempts;
+use crate::store::{StoreError, Timeouts};
 
 /// The open keepalive stream, if there is one.
 #[derive(Default)]
-pub(crate) struct Keeping(Mutex<Option<Box<Open>>>);
+pub(crate) struct KeepAlive(Mutex<Option<Box<KeepAliveStream>>>);
 
-struct Open {
+struct KeepAliveStream {
     lease: i64,
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EtcdEndpoint>,
     keeper: LeaseKeeper,
     answers: LeaseKeepAliveStream,
 }
 
-impl Keeping {
-    pub async fn keep(&self, pool: &Pool, lease: i64, patience: Patience) -> Result<(), StoreError> {
+impl KeepAlive {
+    pub async fn keep(&self, pool: &EndpointPool, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         let mut slot = self.slot(patience).await?;
-        let mut attempts = Attempts::new(patience);
+        let mut attempts = RequestAttempts::new(patience);
         while let Some(each) = attempts.next().await {
             // Take the stream out of the slot. If this attempt is cancelled, the stream is then
             // closed as well.
@@ -41,11 +41,11 @@ impl Keeping {
                 },
             };
             let renewed = tokio::time::timeout(each, renew(pool, &endpoint, usable, lease)).await;
-            let silent = || Outcome::silent(&endpoint.url, true);
+            let silent = || ErrorClass::silent(&endpoint.url, true);
             match renewed.unwrap_or_else(|_| Err(silent())) {
                 Ok(open) => {
                     *slot = Some(open);
-                    pool.keep_learning(&endpoint).await;
+                    pool.refresh_members(&endpoint).await;
                     return Ok(());
                 }
                 Err(outcome) => {
@@ -59,7 +59,10 @@ impl Keeping {
     }
 
     /// Locks the stream. Usually it is free, and no timeout is needed.
-    async fn slot(&self, patience: Patience) -> Result<MutexGuard<'_, Option<Box<Open>>>, StoreError> {
+    async fn slot(
+        &self,
+        patience: Timeouts,
+    ) -> Result<MutexGuard<'_, Option<Box<KeepAliveStream>>>, StoreError> {
         if let Ok(slot) = self.0.try_lock() {
             return Ok(slot);
         }
@@ -69,32 +72,38 @@ impl Keeping {
 }
 
 async fn renew(
-    pool: &Pool,
-    endpoint: &Arc<Endpoint>,
-    open: Option<Box<Open>>,
+    pool: &EndpointPool,
+    endpoint: &Arc<EtcdEndpoint>,
+    open: Option<Box<KeepAliveStream>>,
     lease: i64,
-) -> Result<Box<Open>, Outcome> {
+) -> Result<Box<KeepAliveStream>, ErrorClass> {
     let failed = |error: etcd_client::Error| outcome(&error);
     let Some(mut open) = open else {
         // Boxed, because the future is large and rarely needed.
         return Box::pin(begin(pool, endpoint, lease)).await;
     };
     open.keeper.keep_alive().await.map_err(failed)?;
-    let ended = || Outcome::Doubtful("the keepalive stream ended".to_owned());
+    let ended = || ErrorClass::Doubtful("the keepalive stream ended".to_owned());
     let answer = open.answers.message().await.map_err(failed)?.ok_or_else(ended)?;
-    pool.known().check(answer.header().into(), None).map_err(|error| Outcome::NotSent(error.to_string()))?;
+    pool.known()
+        .check(answer.header().into(), None)
+        .map_err(|error| ErrorClass::NotSent(error.to_string()))?;
     if answer.id() != lease {
-        return Err(Outcome::Doubtful("the keepalive's answer is for another lease".to_owned()));
+        return Err(ErrorClass::Doubtful("the keepalive's answer is for another lease".to_owned()));
     }
     if answer.ttl() <= 0 {
-        return Err(Outcome::Final(StoreError::LeaseGone));
+        return Err(ErrorClass::Final(StoreError::LeaseGone));
     }
     Ok(open)
 }
 
 /// Opens the stream, sends the first request and waits for its answer.
-async fn begin(pool: &Pool, endpoint: &Arc<Endpoint>, lease: i64) -> Result<Box<Open>, Outcome> {
+async fn begin(
+    pool: &EndpointPool,
+    endpoint: &Arc<EtcdEndpoint>,
+    lease: i64,
+) -> Result<Box<KeepAliveStream>, ErrorClass> {
     let mut client = pool.client(endpoint).await?.lease_client();
     let (keeper, answers) = client.keep_alive(lease).await.map_err(|error| outcome(&error))?;
-    Ok(Box::new(Open { lease, endpoint: Arc::clone(endpoint), keeper, answers }))
+    Ok(Box::new(KeepAliveStream { lease, endpoint: Arc::clone(endpoint), keeper, answers }))
 }

@@ -19,43 +19,45 @@ use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, PutOptions, TxnOp, TxnOpResponse,
 };
 
-use self::keepalive::Keeping;
-use self::pool::{Answer, Pool};
+use self::keepalive::KeepAlive;
+use self::pool::{EndpointPool, EtcdResponse};
 use crate::Revision;
-use crate::store::backend::Watch;
-use crate::store::{Committed, Condition, Grant, Patience, Record, Snapshot, Store, StoreError, Txn, Write};
+use crate::store::backend::BackendWatch;
+use crate::store::{
+    Committed, Condition, LeaseGrant, Record, Store, StoreError, StoreSnapshot, Timeouts, Txn, Write,
+};
 
 pub use self::settings::change_etcd;
 pub(crate) use self::watch::EtcdWatch;
 
 /// The store in etcd.
-pub(crate) struct Etcd {
-    pool: Arc<Pool>,
-    keeping: Keeping,
+pub(crate) struct EtcdStore {
+    pool: Arc<EndpointPool>,
+    keeping: KeepAlive,
 }
 
-impl Etcd {
+impl EtcdStore {
     pub async fn new(config: &EtcdConfig) -> Result<Self, StoreError> {
-        let pool = Arc::new(Pool::new(config)?);
-        Ok(Self { keeping: Keeping::default(), pool })
+        let pool = Arc::new(EndpointPool::new(config)?);
+        Ok(Self { keeping: KeepAlive::default(), pool })
     }
 }
 
-impl Store for Etcd {
-    async fn load(&self, prefix: &str, patience: Patience) -> Result<Snapshot, StoreError> {
+impl Store for EtcdStore {
+    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
         let call = |client: &Client| {
             let mut client = client.kv_client();
             async move {
                 let mut got = client.get(prefix, Some(GetOptions::new().with_prefix())).await?;
                 let records = got.take_kvs().iter().map(record).collect();
-                Ok(Answer::new(got.header(), records))
+                Ok(EtcdResponse::new(got.header(), records))
             }
         };
         let answer = self.pool.call(patience, true, call).await?;
-        Ok(Snapshot { revision: Revision(answer.revision()), records: answer.value })
+        Ok(StoreSnapshot { revision: Revision(answer.revision()), records: answer.value })
     }
 
-    async fn commit(&self, txn: &Txn, patience: Patience) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
         let call = |client: &Client| {
             let (mut client, request) = (client.kv_client(), request(txn));
             async move {
@@ -64,7 +66,7 @@ impl Store for Etcd {
                     TxnOpResponse::Get(get) => get.kvs().first().map(record),
                     _ => None,
                 });
-                Ok(Answer::new(got.header(), (got.succeeded(), read)))
+                Ok(EtcdResponse::new(got.header(), (got.succeeded(), read)))
             }
         };
         let answer = self.pool.call(patience, txn.then.is_empty(), call).await?;
@@ -73,30 +75,30 @@ impl Store for Etcd {
         Ok(Committed { held, revision, record })
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Patience) -> Result<Grant, StoreError> {
+    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let call = |client: &Client| {
             let mut client = client.lease_client();
             async move {
                 let got = client.grant(seconds, None).await?;
-                Ok(Answer::new(got.header(), (got.id(), got.ttl())))
+                Ok(EtcdResponse::new(got.header(), (got.id(), got.ttl())))
             }
         };
         // Safe to repeat: if the answer is lost, the unused lease expires.
         let (lease, ttl) = self.pool.call(patience, true, call).await?.value;
-        Ok(Grant { lease, ttl: Duration::from_secs(u64::try_from(ttl).unwrap_or(0)) })
+        Ok(LeaseGrant { lease, ttl: Duration::from_secs(u64::try_from(ttl).unwrap_or(0)) })
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
+    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         self.keeping.keep(&self.pool, lease, patience).await
     }
 
-    async fn close_lease(&self, lease: i64, patience: Patience) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
         let call = |client: &Client| {
             let mut client = client.lease_client();
             async move {
                 let got = client.revoke(lease).await?;
-                Ok(Answer::new(got.header(), ()))
+                Ok(EtcdResponse::new(got.header(), ()))
             }
         };
         match self.pool.call(patience, true, call).await {
@@ -105,7 +107,12 @@ impl Store for Etcd {
         }
     }
 
-    async fn watch(&self, prefix: &str, from: Revision, patience: Patience) -> Result<Watch, StoreError> {
+    async fn watch(
+        &self,
+        prefix: &str,
+        from: Revision,
+        patience: Timeouts,
+    ) -> Result<BackendWatch, StoreError> {
         Ok(EtcdWatch::open(&self.pool, prefix, from, patience).await?.into())
     }
 }

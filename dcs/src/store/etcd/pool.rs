@@ -10,11 +10,11 @@ use config::{Endpoints, EtcdConfig};
 use etcd_client::{Client, ResponseHeader, Txn};
 use tokio::sync::{OnceCell, watch};
 
-use crate::store::etcd::connect::{Access, Failed};
-use crate::store::etcd::error::{Outcome, outcome};
-use crate::store::etcd::retry::Attempts;
+use crate::store::etcd::connect::{EtcdConnectError, EtcdCredentials};
+use crate::store::etcd::error::{ErrorClass, outcome};
+use crate::store::etcd::retry::RequestAttempts;
 use crate::store::etcd::{settings, srv};
-use crate::store::{Patience, StoreError};
+use crate::store::{StoreError, Timeouts};
 
 /// Timeout for reading the member list.
 const LEARN: Duration = Duration::from_millis(100);
@@ -23,18 +23,18 @@ const LEARN: Duration = Duration::from_millis(100);
 static WARNED: AtomicBool = AtomicBool::new(false);
 
 /// The etcd servers, and what we know about their cluster.
-pub(crate) struct Pool {
+pub(crate) struct EndpointPool {
     /// The configuration at the start. After a reload, use [`settings::in_force`].
     config: EtcdConfig,
-    ring: Mutex<Ring>,
+    ring: Mutex<EndpointRing>,
     /// Increases when we leave a server or get no answer from it.
     doubts: watch::Sender<u64>,
-    known: Known,
+    known: KnownCluster,
 }
 
 #[derive(Default)]
-struct Ring {
-    endpoints: Vec<Arc<Endpoint>>,
+struct EndpointRing {
+    endpoints: Vec<Arc<EtcdEndpoint>>,
     current: usize,
     /// The URLs from DNS, and the settings that they belong to.
     resolved: Option<(Endpoints, Vec<String>)>,
@@ -42,19 +42,19 @@ struct Ring {
     news: u64,
 }
 
-impl Ring {
+impl EndpointRing {
     /// Replaces the list of servers. Known servers keep their connection, and the current server
     /// stays if it is listed.
     fn take(&mut self, urls: &[String]) {
         let in_use = self.endpoints.get(self.current).map(|endpoint| endpoint.url.clone());
-        let mut endpoints: Vec<Arc<Endpoint>> = Vec::new();
+        let mut endpoints: Vec<Arc<EtcdEndpoint>> = Vec::new();
         for url in urls {
-            let same = |known: &&Arc<Endpoint>| is_same(&known.url, url);
+            let same = |known: &&Arc<EtcdEndpoint>| is_same(&known.url, url);
             if endpoints.iter().any(|known| same(&known)) {
                 continue;
             }
             let known = self.endpoints.iter().find(same).cloned();
-            endpoints.push(known.unwrap_or_else(|| Endpoint::new(url)));
+            endpoints.push(known.unwrap_or_else(|| EtcdEndpoint::new(url)));
         }
         let place = |url: String| endpoints.iter().position(|endpoint| is_same(&endpoint.url, &url));
         self.current = in_use.and_then(place).unwrap_or(0);
@@ -67,14 +67,14 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// An etcd server.
-pub(crate) struct Endpoint {
+pub(crate) struct EtcdEndpoint {
     pub url: String,
     client: OnceCell<Client>,
     /// Number of attempts without an answer, one after the other.
     silent: AtomicU32,
 }
 
-impl Endpoint {
+impl EtcdEndpoint {
     fn new(url: &str) -> Arc<Self> {
         Arc::new(Self { url: url.to_owned(), client: OnceCell::new(), silent: AtomicU32::new(0) })
     }
@@ -82,7 +82,7 @@ impl Endpoint {
 
 /// The cluster ID and the highest revision that we have seen.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownCluster {
     /// 0 until the first answer.
     cluster: AtomicU64,
     revision: AtomicI64,
@@ -90,7 +90,7 @@ pub(crate) struct Known {
     past: OnceLock<(i64, i64)>,
 }
 
-impl Known {
+impl KnownCluster {
     /// Returns an error if the store has lost revisions.
     fn believed(&self) -> Result<(), StoreError> {
         match self.past.get() {
@@ -112,7 +112,7 @@ impl Known {
 
     /// Checks that the answer comes from our cluster. If `floor` is given, its revision must not be
     /// lower.
-    pub fn check(&self, stamp: Stamp, floor: Option<i64>) -> Result<(), StoreError> {
+    pub fn check(&self, stamp: ResponseStamp, floor: Option<i64>) -> Result<(), StoreError> {
         self.believed()?;
         if stamp.cluster != 0 {
             let set = self.cluster.compare_exchange(0, stamp.cluster, Ordering::AcqRel, Ordering::Acquire);
@@ -134,12 +134,12 @@ impl Known {
 
 /// Cluster ID and revision of an answer.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Stamp {
+pub(crate) struct ResponseStamp {
     cluster: u64,
     revision: i64,
 }
 
-impl From<Option<&ResponseHeader>> for Stamp {
+impl From<Option<&ResponseHeader>> for ResponseStamp {
     fn from(header: Option<&ResponseHeader>) -> Self {
         header
             .map(|header| Self { cluster: header.cluster_id(), revision: header.revision() })
@@ -148,12 +148,12 @@ impl From<Option<&ResponseHeader>> for Stamp {
 }
 
 /// An answer with its cluster ID and revision.
-pub(crate) struct Answer<T> {
-    stamp: Stamp,
+pub(crate) struct EtcdResponse<T> {
+    stamp: ResponseStamp,
     pub value: T,
 }
 
-impl<T> Answer<T> {
+impl<T> EtcdResponse<T> {
     pub fn new(header: Option<&ResponseHeader>, value: T) -> Self {
         Self { stamp: header.into(), value }
     }
@@ -163,21 +163,21 @@ impl<T> Answer<T> {
     }
 }
 
-impl Pool {
+impl EndpointPool {
     pub fn new(config: &EtcdConfig) -> Result<Self, StoreError> {
-        Access::new(config)?;
+        EtcdCredentials::new(config)?;
         if matches!(&config.endpoints, Endpoints::Listed { urls, .. } if urls.is_empty()) {
             return Err(StoreError::Settings("no etcd host is named".into()));
         }
         Ok(Self {
             config: config.clone(),
-            ring: Mutex::new(Ring::default()),
+            ring: Mutex::new(EndpointRing::default()),
             doubts: watch::Sender::new(0),
-            known: Known::default(),
+            known: KnownCluster::default(),
         })
     }
 
-    pub fn known(&self) -> &Known {
+    pub fn known(&self) -> &KnownCluster {
         &self.known
     }
 
@@ -187,17 +187,17 @@ impl Pool {
     }
 
     /// True if this server is the current one.
-    pub fn uses(&self, endpoint: &Arc<Endpoint>) -> bool {
+    pub fn uses(&self, endpoint: &Arc<EtcdEndpoint>) -> bool {
         let ring = self.ring();
         ring.endpoints.get(ring.current).is_some_and(|current| current.url == endpoint.url)
     }
 
-    fn ring(&self) -> MutexGuard<'_, Ring> {
+    fn ring(&self) -> MutexGuard<'_, EndpointRing> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the current server. Asks DNS first if no server is known.
-    pub async fn current(&self) -> Result<Arc<Endpoint>, StoreError> {
+    pub async fn current(&self) -> Result<Arc<EtcdEndpoint>, StoreError> {
         self.follow_news();
         let current = || {
             let ring = self.ring();
@@ -254,15 +254,15 @@ impl Pool {
         self.ring().endpoints.len()
     }
 
-    /// Changes to the next server if `endpoint` is the current one. With `afresh`, its connection
+    /// Changes to the next server if `endpoint` is the current one. With `restart_checks`, its connection
     /// is closed.
-    pub fn leave(&self, endpoint: &Arc<Endpoint>, afresh: bool) {
+    pub fn leave(&self, endpoint: &Arc<EtcdEndpoint>, afresh: bool) {
         {
             let mut ring = self.ring();
             let count = ring.endpoints.len().max(1);
             if afresh && let Some(slot) = ring.endpoints.iter_mut().find(|known| Arc::ptr_eq(known, endpoint))
             {
-                *slot = Endpoint::new(&endpoint.url);
+                *slot = EtcdEndpoint::new(&endpoint.url);
             }
             if ring.endpoints.get(ring.current).is_some_and(|current| current.url == endpoint.url) {
                 ring.current = (ring.current + 1) % count;
@@ -272,13 +272,14 @@ impl Pool {
     }
 
     /// Returns the client of a server. Connects first if necessary, and checks the cluster ID.
-    pub async fn client<'a>(&self, endpoint: &'a Endpoint) -> Result<&'a Client, Outcome> {
+    pub async fn client<'a>(&self, endpoint: &'a EtcdEndpoint) -> Result<&'a Client, ErrorClass> {
         let connect = || async {
-            let access = Access::new(&settings::in_force(&self.config)).map_err(Outcome::Final)?;
+            let access =
+                EtcdCredentials::new(&settings::in_force(&self.config)).map_err(ErrorClass::Final)?;
             let mut client = access.connect(&endpoint.url).await.map_err(|failed| match failed {
-                Failed::Settings(error) => Outcome::Final(error),
-                Failed::Etcd(error) => match outcome(&error) {
-                    Outcome::Doubtful(why) => Outcome::NotSent(why),
+                EtcdConnectError::Settings(error) => ErrorClass::Final(error),
+                EtcdConnectError::Etcd(error) => match outcome(&error) {
+                    ErrorClass::Doubtful(why) => ErrorClass::NotSent(why),
                     known => known,
                 },
             })?;
@@ -286,12 +287,12 @@ impl Pool {
             // another etcd can run. An empty transaction is allowed for all users; `status` needs
             // root in some etcd versions.
             let named = client.txn(Txn::new()).await.map_err(|error| match outcome(&error) {
-                Outcome::Doubtful(why) => Outcome::NotSent(why),
+                ErrorClass::Doubtful(why) => ErrorClass::NotSent(why),
                 known => known,
             })?;
             self.known
                 .check(named.header().into(), None)
-                .map_err(|error| Outcome::NotSent(error.to_string()))?;
+                .map_err(|error| ErrorClass::NotSent(error.to_string()))?;
             tracing::debug!("connected to etcd at {}", endpoint.url);
             self.learn(&client).await;
             // Apply the member list that other connections have read.
@@ -307,16 +308,16 @@ impl Pool {
     /// [`StoreError::Unknown`] at once.
     pub async fn call<T, F, R>(
         &self,
-        patience: Patience,
+        patience: Timeouts,
         repeatable: bool,
         call: F,
-    ) -> Result<Answer<T>, StoreError>
+    ) -> Result<EtcdResponse<T>, StoreError>
     where
         F: Fn(&Client) -> R,
-        R: Future<Output = Result<Answer<T>, etcd_client::Error>>,
+        R: Future<Output = Result<EtcdResponse<T>, etcd_client::Error>>,
     {
         self.known.believed()?;
-        let mut attempts = Attempts::new(patience);
+        let mut attempts = RequestAttempts::new(patience);
         while let Some(each) = attempts.next().await {
             let endpoint = match Box::pin(self.current()).await {
                 Ok(endpoint) => endpoint,
@@ -337,20 +338,20 @@ impl Pool {
                 Ok(Ok(answer)) => match self.known.check(answer.stamp, Some(floor)) {
                     Ok(()) => {
                         endpoint.silent.store(0, Ordering::Release);
-                        Box::pin(self.keep_learning(&endpoint)).await;
+                        Box::pin(self.refresh_members(&endpoint)).await;
                         return Ok(answer);
                     }
                     Err(error) if repeatable => {
                         attempts.last = Some(error.clone());
-                        Outcome::NotSent(error.to_string())
+                        ErrorClass::NotSent(error.to_string())
                     }
                     Err(error) => {
                         self.known.wrote(&error);
-                        Outcome::Doubtful(error.to_string())
+                        ErrorClass::Doubtful(error.to_string())
                     }
                 },
                 Ok(Err(outcome)) => outcome,
-                Err(_) => Outcome::silent(&endpoint.url, sent.load(Ordering::Acquire)),
+                Err(_) => ErrorClass::silent(&endpoint.url, sent.load(Ordering::Acquire)),
             };
             if let Some(error) = self.judge(&endpoint, outcome, repeatable, &mut attempts) {
                 return Err(error);
@@ -362,56 +363,56 @@ impl Pool {
     /// Changes the server after a failure. Returns an error if the request must not be tried again.
     pub fn judge(
         &self,
-        endpoint: &Arc<Endpoint>,
-        outcome: Outcome,
+        endpoint: &Arc<EtcdEndpoint>,
+        outcome: ErrorClass,
         repeatable: bool,
-        attempts: &mut Attempts,
+        attempts: &mut RequestAttempts,
     ) -> Option<StoreError> {
         match outcome {
-            Outcome::NotSent(why) => {
+            ErrorClass::NotSent(why) => {
                 self.leave(endpoint, true);
                 attempts.failed(self.count(), why);
             }
-            Outcome::Silent { was_sent: false, why } => {
+            ErrorClass::Silent { was_sent: false, why } => {
                 self.leave(endpoint, true);
                 attempts.unanswered(self.count(), why);
             }
-            Outcome::Doubtful(why) if !repeatable => {
+            ErrorClass::Doubtful(why) if !repeatable => {
                 self.doubt(endpoint);
                 return Some(StoreError::Unknown(why));
             }
-            Outcome::Silent { was_sent: true, why } if !repeatable => {
+            ErrorClass::Silent { was_sent: true, why } if !repeatable => {
                 self.doubt(endpoint);
                 return Some(StoreError::Unknown(attempts.timed(&why)));
             }
-            Outcome::Doubtful(why) => {
+            ErrorClass::Doubtful(why) => {
                 self.doubt(endpoint);
                 attempts.failed(self.count(), why);
             }
-            Outcome::Silent { was_sent: true, why } => {
+            ErrorClass::Silent { was_sent: true, why } => {
                 self.doubt(endpoint);
                 attempts.unanswered(self.count(), why);
             }
-            Outcome::Auth(why) => {
+            ErrorClass::Auth(why) => {
                 self.leave(endpoint, true);
                 if attempts.logins >= 2 || settings::in_force(&self.config).user.is_none() {
                     return Some(StoreError::Auth(why));
                 }
                 attempts.logins += 1;
             }
-            Outcome::Final(error) => return Some(error),
+            ErrorClass::Final(error) => return Some(error),
         }
         None
     }
 
     /// Leaves a server that did not answer. Closes the connection after the second time in a row.
-    fn doubt(&self, endpoint: &Arc<Endpoint>) {
+    fn doubt(&self, endpoint: &Arc<EtcdEndpoint>) {
         let silent = endpoint.silent.fetch_add(1, Ordering::AcqRel) + 1;
         self.leave(endpoint, silent >= 2);
     }
 
     /// Reads the member list regularly, because etcd may move to other hosts one by one.
-    pub async fn keep_learning(&self, endpoint: &Endpoint) {
+    pub async fn refresh_members(&self, endpoint: &EtcdEndpoint) {
         let cluster = self.known.cluster.load(Ordering::Acquire);
         if let Some(client) = endpoint.client.get().filter(|_| settings::wants_members(cluster)) {
             self.learn(client).await;
@@ -467,8 +468,8 @@ mod tests {
     #[test]
     fn answers_of_another_cluster_or_of_the_past_are_refused() {
         // F73, F74, F80
-        let known = Known::default();
-        let stamp = |cluster, revision| Stamp { cluster, revision };
+        let known = KnownCluster::default();
+        let stamp = |cluster, revision| ResponseStamp { cluster, revision };
         assert_eq!(known.check(stamp(7, 10), Some(0)), Ok(()));
         assert_eq!(known.check(stamp(7, 10), Some(10)), Ok(()));
         assert_eq!(known.check(stamp(7, 9), Some(10)), Err(StoreError::Regressed { seen: 10, now: 9 }));
@@ -492,10 +493,10 @@ mod tests {
         }
     }
 
-    fn pool(urls: &[&str]) -> Pool {
+    fn pool(urls: &[&str]) -> EndpointPool {
         let urls = urls.iter().map(|url| (*url).to_owned()).collect();
         let endpoints = Endpoints::Listed { urls, fixed: false };
-        Pool::new(&EtcdConfig { endpoints, user: None, cacert: None, cert: None, key: None }).unwrap()
+        EndpointPool::new(&EtcdConfig { endpoints, user: None, cacert: None, cert: None, key: None }).unwrap()
     }
 
     #[tokio::test]
@@ -513,6 +514,6 @@ mod tests {
     async fn no_server_at_all_is_a_mistake_in_the_settings() {
         let endpoints = Endpoints::Listed { urls: Vec::new(), fixed: false };
         let config = EtcdConfig { endpoints, user: None, cacert: None, cert: None, key: None };
-        assert!(matches!(Pool::new(&config), Err(StoreError::Settings(_))));
+        assert!(matches!(EndpointPool::new(&config), Err(StoreError::Settings(_))));
     }
 }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use crate::store::retry::Pauses;
-use crate::store::{Patience, StoreError};
+use crate::store::retry::RetryDelays;
+use crate::store::{StoreError, Timeouts};
 use crate::{Moment, spoken};
 
 /// The attempts of one request.
-pub(crate) struct Attempts {
+pub(crate) struct RequestAttempts {
     begun: Moment,
     end: Moment,
     each: Option<Duration>,
-    pauses: Pauses,
+    pauses: RetryDelays,
     /// Number of failures since the last pause.
     failures: usize,
     pause: Option<Duration>,
@@ -24,15 +24,15 @@ pub(crate) struct Attempts {
     pub(crate) last: Option<StoreError>,
 }
 
-impl Attempts {
+impl RequestAttempts {
     /// Boxed to keep the callers' futures small.
-    pub fn new(patience: Patience) -> Box<Self> {
+    pub fn new(patience: Timeouts) -> Box<Self> {
         let begun = Moment::now();
         Box::new(Self {
             begun,
             end: begun + patience.total,
             each: patience.each,
-            pauses: Pauses::new(Duration::from_millis(50), Duration::from_millis(800)),
+            pauses: RetryDelays::new(Duration::from_millis(50), Duration::from_millis(800)),
             failures: 0,
             pause: None,
             logins: 0,
@@ -55,7 +55,7 @@ impl Attempts {
         if left.is_zero() {
             return None;
         }
-        Some(self.each.unwrap_or((left / 2).min(Patience::ATTEMPT)).max(Duration::from_millis(20)).min(left))
+        Some(self.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT)).max(Duration::from_millis(20)).min(left))
     }
 
     /// Records a failed attempt. After all `servers` have failed, there is a pause.
@@ -102,9 +102,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_hides_no_reason() {
-        let attempts = || Attempts::new(Patience::once(Duration::from_secs(1)));
-        let why = |attempts: Box<Attempts>| attempts.given_up().to_string();
+    fn a_timeout_does_not_hide_an_earlier_error() {
+        let attempts = || RequestAttempts::new(Timeouts::once(Duration::from_secs(1)));
+        let why = |attempts: Box<RequestAttempts>| attempts.given_up().to_string();
         let silence = "s1 did not answer";
         assert!(why(attempts()).ends_with("there was no time to ask"));
         let mut silent = attempts();

@@ -14,24 +14,25 @@ use crate::Moment;
 const READ: Duration = Duration::from_secs(5);
 
 /// The data that all clients of this process share.
-static SHARED: Mutex<Shared> = Mutex::new(Shared { changed: Vec::new(), members: BTreeMap::new() });
+static SHARED: Mutex<SharedEtcdSettings> =
+    Mutex::new(SharedEtcdSettings { changed: Vec::new(), members: BTreeMap::new() });
 /// Increases with every change, so that clients need the lock only after a change.
 static NEWS: AtomicU64 = AtomicU64::new(1);
 
-struct Shared {
+struct SharedEtcdSettings {
     /// Old and new settings of each reload, in order.
     changed: Vec<(EtcdConfig, EtcdConfig)>,
     /// The client URLs of the members, by cluster ID.
-    members: BTreeMap<u64, Members>,
+    members: BTreeMap<u64, EtcdMembers>,
 }
 
 #[derive(Default)]
-struct Members {
+struct EtcdMembers {
     urls: Vec<String>,
     asked: Moment,
 }
 
-fn shared() -> MutexGuard<'static, Shared> {
+fn shared() -> MutexGuard<'static, SharedEtcdSettings> {
     SHARED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -63,7 +63,7 @@ fn name_servers(file: &str) -> Vec<SocketAddr> {
     if found.is_empty() { vec![SocketAddr::from(([127, 0, 0, 1], 53))] } else { found }
 }
 
-async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, String> {
+async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<SrvTarget>, String> {
     let mut why = String::new();
     for server in servers {
         match tokio::time::timeout(WAIT, ask(*server, name)).await {
@@ -75,7 +75,7 @@ async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<Target>, Stri
     Err(why)
 }
 
-async fn ask(server: SocketAddr, name: &str) -> Result<Vec<Target>, std::io::Error> {
+async fn ask(server: SocketAddr, name: &str) -> Result<Vec<SrvTarget>, std::io::Error> {
     let id = u16::try_from(Moment::now().0 & 0xFFFF).unwrap_or_default();
     let question = question(id, name);
     let unreadable = || std::io::Error::other("the answer cannot be read");
@@ -126,7 +126,7 @@ fn question(id: u16, name: &str) -> Vec<u8> {
 
 /// A server from an SRV record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Target {
+struct SrvTarget {
     priority: u16,
     /// 65535 minus the weight, so that higher weights sort first.
     lightness: u16,
@@ -140,7 +140,7 @@ fn number(message: &[u8], at: usize) -> Option<u16> {
 }
 
 /// Reads the SRV records of an answer, best first. Returns `None` if the answer is invalid.
-fn targets(message: &[u8]) -> Option<Vec<Target>> {
+fn targets(message: &[u8]) -> Option<Vec<SrvTarget>> {
     let (questions, answers) = (number(message, 4)?, number(message, 6)?);
     let mut at = 12;
     for _ in 0..questions {
@@ -152,7 +152,7 @@ fn targets(message: &[u8]) -> Option<Vec<Target>> {
         let (kind, length) = (number(message, at)?, number(message, at.checked_add(8)?)?);
         let data = at.checked_add(10)?;
         if kind == SRV {
-            found.push(Target {
+            found.push(SrvTarget {
                 priority: number(message, data)?,
                 lightness: u16::MAX - number(message, data.checked_add(2)?)?,
                 port: number(message, data.checked_add(4)?)?,

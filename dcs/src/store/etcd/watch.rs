@@ -7,11 +7,11 @@ use std::time::Duration;
 use etcd_client::{EventType, WatchOptions, WatchResponse, WatchStream};
 use tokio::sync::watch;
 
-use crate::store::etcd::error::{Outcome, outcome};
-use crate::store::etcd::pool::{Endpoint, Pool};
+use crate::store::etcd::error::{ErrorClass, outcome};
+use crate::store::etcd::pool::{EndpointPool, EtcdEndpoint};
 use crate::store::etcd::record;
-use crate::store::etcd::retry::Attempts;
-use crate::store::{Batch, Event, Patience, StoreError};
+use crate::store::etcd::retry::RequestAttempts;
+use crate::store::{StoreError, Timeouts, WatchBatch, WatchEvent};
 use crate::{Moment, Revision};
 
 /// After this time without events, check that the server still answers (F76).
@@ -21,8 +21,8 @@ const PROBE: Duration = Duration::from_millis(1500);
 
 /// A watch on one etcd server.
 pub(crate) struct EtcdWatch {
-    pool: Arc<Pool>,
-    endpoint: Arc<Endpoint>,
+    pool: Arc<EndpointPool>,
+    endpoint: Arc<EtcdEndpoint>,
     stream: WatchStream,
     doubts: watch::Receiver<u64>,
     /// Deadline of the check that is running.
@@ -31,12 +31,12 @@ pub(crate) struct EtcdWatch {
 
 impl EtcdWatch {
     pub(crate) async fn open(
-        pool: &Arc<Pool>,
+        pool: &Arc<EndpointPool>,
         prefix: &str,
         from: Revision,
-        patience: Patience,
+        patience: Timeouts,
     ) -> Result<Self, StoreError> {
-        let mut attempts = Attempts::new(patience);
+        let mut attempts = RequestAttempts::new(patience);
         while let Some(each) = attempts.next().await {
             let endpoint = match pool.current().await {
                 Ok(endpoint) => endpoint,
@@ -46,7 +46,7 @@ impl EtcdWatch {
                 }
             };
             let opened = tokio::time::timeout(each, Box::pin(start(pool, &endpoint, prefix, from))).await;
-            let silent = || Outcome::silent(&endpoint.url, true);
+            let silent = || ErrorClass::silent(&endpoint.url, true);
             match opened.unwrap_or_else(|_| Err(silent())) {
                 Ok(stream) => {
                     let doubts = pool.doubts();
@@ -62,7 +62,7 @@ impl EtcdWatch {
         Err(attempts.given_up())
     }
 
-    pub async fn next(&mut self) -> Result<Batch, StoreError> {
+    pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         loop {
             if !self.pool.uses(&self.endpoint) {
                 return Err(StoreError::Unreachable(format!("{} is not in use any more", self.endpoint.url)));
@@ -98,7 +98,10 @@ impl EtcdWatch {
         self.stream.request_progress().await.map_err(|error| StoreError::Unreachable(error.to_string()))
     }
 
-    fn read(&self, message: Result<Option<WatchResponse>, etcd_client::Error>) -> Result<Batch, StoreError> {
+    fn read(
+        &self,
+        message: Result<Option<WatchResponse>, etcd_client::Error>,
+    ) -> Result<WatchBatch, StoreError> {
         let response = match message {
             Ok(Some(response)) => response,
             Ok(None) => return Err(StoreError::Unreachable("the watch ended".to_owned())),
@@ -106,11 +109,11 @@ impl EtcdWatch {
                 // Close the connection too, because it may also be broken.
                 self.pool.leave(&self.endpoint, true);
                 return Err(match outcome(&error) {
-                    Outcome::Final(error) => error,
-                    Outcome::NotSent(why)
-                    | Outcome::Doubtful(why)
-                    | Outcome::Silent { why, .. }
-                    | Outcome::Auth(why) => StoreError::Unreachable(why),
+                    ErrorClass::Final(error) => error,
+                    ErrorClass::NotSent(why)
+                    | ErrorClass::Doubtful(why)
+                    | ErrorClass::Silent { why, .. }
+                    | ErrorClass::Auth(why) => StoreError::Unreachable(why),
                 });
             }
         };
@@ -127,36 +130,38 @@ impl EtcdWatch {
         let event = |event: &etcd_client::Event| {
             let found = event.kv()?;
             Some(match event.event_type() {
-                EventType::Put => Event::Put(record(found)),
-                EventType::Delete => Event::Delete {
+                EventType::Put => WatchEvent::Put(record(found)),
+                EventType::Delete => WatchEvent::Delete {
                     key: String::from_utf8_lossy(found.key()).into_owned(),
                     modified: found.mod_revision(),
                 },
             })
         };
-        Ok(Batch { events: response.events().iter().filter_map(event).collect() })
+        Ok(WatchBatch { events: response.events().iter().filter_map(event).collect() })
     }
 }
 
 /// Opens the stream and waits until etcd has created the watch.
 async fn start(
-    pool: &Pool,
-    endpoint: &Endpoint,
+    pool: &EndpointPool,
+    endpoint: &EtcdEndpoint,
     prefix: &str,
     from: Revision,
-) -> Result<WatchStream, Outcome> {
+) -> Result<WatchStream, ErrorClass> {
     let mut client = pool.client(endpoint).await?.watch_client();
     let options = WatchOptions::new().with_prefix().with_start_revision(from.0);
     let mut stream = client.watch(prefix, Some(options)).await.map_err(|error| outcome(&error))?;
-    let ended = || Outcome::Doubtful("the watch ended before it was created".to_owned());
+    let ended = || ErrorClass::Doubtful("the watch ended before it was created".to_owned());
     let created = stream.message().await.map_err(|error| outcome(&error))?.ok_or_else(ended)?;
-    pool.known().check(created.header().into(), None).map_err(|error| Outcome::NotSent(error.to_string()))?;
+    pool.known()
+        .check(created.header().into(), None)
+        .map_err(|error| ErrorClass::NotSent(error.to_string()))?;
     if created.canceled() {
         let why = created.cancel_reason().to_owned();
         return Err(if why.contains("permission denied") || why.contains("auth") {
-            Outcome::Auth(why)
+            ErrorClass::Auth(why)
         } else {
-            Outcome::NotSent(format!("etcd would not create the watch: {why}"))
+            ErrorClass::NotSent(format!("etcd would not create the watch: {why}"))
         });
     }
     Ok(stream)

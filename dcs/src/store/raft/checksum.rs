@@ -9,7 +9,7 @@ const SEAL: usize = 8;
 /// The checksum of a record is wrong.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the record {place} is damaged")]
-pub(crate) struct Damaged {
+pub(crate) struct ChecksumError {
     pub place: String,
 }
 
@@ -21,10 +21,10 @@ pub(crate) fn seal(place: &str, content: &[u8]) -> Vec<u8> {
 }
 
 /// Checks the checksum and returns the content.
-pub(crate) fn open<'a>(place: &str, sealed: &'a [u8]) -> Result<&'a [u8], Damaged> {
+pub(crate) fn open<'a>(place: &str, sealed: &'a [u8]) -> Result<&'a [u8], ChecksumError> {
     let parts = sealed.split_at_checked(SEAL);
     let whole = parts.filter(|(seal, content)| digest(place, content) == **seal);
-    whole.map(|(_, content)| content).ok_or_else(|| Damaged { place: place.to_owned() })
+    whole.map(|(_, content)| content).ok_or_else(|| ChecksumError { place: place.to_owned() })
 }
 
 fn digest(place: &str, content: &[u8]) -> [u8; SEAL] {

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use config::RaftConfig;
 
-use crate::store::raft::connection::{Hello, Link, LinkError};
-use crate::store::raft::frame::{Frame, Word};
-use crate::store::raft::request::{Reply, Request};
+use crate::store::raft::connection::{Hello, LinkError, RaftConnection};
+use crate::store::raft::frame::{ControlMessage, Frame};
+use crate::store::raft::request::{RaftReply, RaftRequest};
 use crate::store::raft::security::Security;
-use crate::store::retry::Pauses;
-use crate::store::{Batch, Patience, StoreError};
+use crate::store::retry::RetryDelays;
+use crate::store::{StoreError, Timeouts, WatchBatch};
 use crate::{Moment, spoken};
 
 /// A watch without messages for this time is broken. Members send one every two seconds.
 const SILENT: Duration = Duration::from_secs(6);
 
 /// The members of the Raft store, as a client knows them.
-pub(crate) struct Remote {
+pub(crate) struct RaftClient {
     security: Security,
     /// The address of the member that the configuration belongs to; empty if none.
     of: String,
@@ -29,14 +29,14 @@ pub(crate) struct Remote {
 
 /// Result of one attempt.
 enum Attempt {
-    Answered(Result<Reply, StoreError>),
+    Answered(Result<RaftReply, StoreError>),
     /// The member did not receive the request.
     NotSent(LinkError),
     /// The member may have received the request.
     Lost(String),
 }
 
-impl Remote {
+impl RaftClient {
     pub fn new(config: &RaftConfig) -> Result<Self, StoreError> {
         let addresses: Vec<String> =
             config.self_addr.iter().chain(&config.partner_addrs).map(ToString::to_string).collect();
@@ -61,14 +61,18 @@ impl Remote {
     }
 
     /// Asks one member after the other until the timeout.
-    pub(crate) async fn ask(&self, request: &Request, patience: Patience) -> Result<Reply, StoreError> {
+    pub(crate) async fn ask(
+        &self,
+        request: &RaftRequest,
+        patience: Timeouts,
+    ) -> Result<RaftReply, StoreError> {
         let end = Moment::now() + patience.total;
-        let mut pauses = Pauses::new(Duration::from_millis(20), Duration::from_millis(200));
+        let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(200));
         let (mut told, mut refused) = (None, false);
         loop {
             let address = self.address().to_owned();
             let left = Moment::now().until(end);
-            let each = patience.each.unwrap_or((left / 2).min(Patience::ATTEMPT)).min(left);
+            let each = patience.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT)).min(left);
             let failed = match self.attempt(&address, request, each).await {
                 Attempt::Answered(Err(StoreError::Unknown(_))) if request.is_repeatable() => {
                     format!("{address} did not answer in time")
@@ -124,13 +128,13 @@ impl Remote {
         &self,
         prefix: &str,
         from: i64,
-        patience: Patience,
+        patience: Timeouts,
     ) -> Result<RemoteWatch, StoreError> {
         let address = self.address().to_owned();
         let opening = async {
             let mut link = self.security.connect(&address, self.hello()?).await?;
-            let request = Request::Watch { prefix: prefix.to_owned(), from };
-            let ask = Word::Ask { number: 1, request, patience: 0 };
+            let request = RaftRequest::Watch { prefix: prefix.to_owned(), from };
+            let ask = ControlMessage::Ask { number: 1, request, patience: 0 };
             link.sender.write(&Frame::Word(ask)).await?;
             Ok::<_, LinkError>(link)
         };
@@ -151,7 +155,7 @@ impl Remote {
         Hello::new(0, 0, self.of.clone())
     }
 
-    async fn attempt(&self, address: &str, request: &Request, patience: Duration) -> Attempt {
+    async fn attempt(&self, address: &str, request: &RaftRequest, patience: Duration) -> Attempt {
         let connecting = async { self.security.connect(address, self.hello()?).await };
         let link = match tokio::time::timeout(patience, connecting).await {
             Ok(Ok(link)) => link,
@@ -162,15 +166,17 @@ impl Remote {
     }
 }
 
-async fn exchange(mut link: Link, request: &Request, patience: Duration) -> Attempt {
+async fn exchange(mut link: RaftConnection, request: &RaftRequest, patience: Duration) -> Attempt {
     let millis = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-    let ask = Word::Ask { number: 1, request: request.clone(), patience: millis };
+    let ask = ControlMessage::Ask { number: 1, request: request.clone(), patience: millis };
     let talking = async {
         link.sender.write(&Frame::Word(ask)).await?;
         loop {
             match link.receiver.read().await? {
-                Frame::Word(Word::Answer { answer, .. }) => return Ok(Attempt::Answered(answer)),
-                Frame::Word(Word::Refuse(why)) => return Ok(Attempt::NotSent(LinkError::Refused(why))),
+                Frame::Word(ControlMessage::Answer { answer, .. }) => return Ok(Attempt::Answered(answer)),
+                Frame::Word(ControlMessage::Refuse(why)) => {
+                    return Ok(Attempt::NotSent(LinkError::Refused(why)));
+                }
                 _ => {}
             }
         }
@@ -184,11 +190,11 @@ async fn exchange(mut link: Link, request: &Request, patience: Duration) -> Atte
 }
 
 /// Asks a member for its identity. The caller is itself a member.
-pub(crate) async fn introduce(security: &Security, address: &str, us: Hello) -> Result<Reply, String> {
+pub(crate) async fn introduce(security: &Security, address: &str, us: Hello) -> Result<RaftReply, String> {
     let patience = Duration::from_secs(1);
     let link = tokio::time::timeout(patience, security.connect(address, us)).await;
     let link = link.map_err(|_| "no answer within 1 s".to_owned())?.map_err(|why| why.to_string())?;
-    match exchange(link, &Request::Introduce, patience).await {
+    match exchange(link, &RaftRequest::Introduce, patience).await {
         Attempt::Answered(Ok(reply)) => Ok(reply),
         Attempt::Answered(Err(error)) => Err(error.to_string()),
         Attempt::NotSent(why) => Err(why.to_string()),
@@ -197,7 +203,12 @@ pub(crate) async fn introduce(security: &Security, address: &str, us: Hello) -> 
 }
 
 /// Sends a message to a member. The caller is itself a member.
-pub(crate) async fn tell(security: &Security, address: &str, us: Hello, word: Word) -> Result<(), LinkError> {
+pub(crate) async fn tell(
+    security: &Security,
+    address: &str,
+    us: Hello,
+    word: ControlMessage,
+) -> Result<(), LinkError> {
     let mut link = security.connect(address, us).await?;
     link.sender.write(&Frame::Word(word)).await?;
     Ok(())
@@ -205,11 +216,11 @@ pub(crate) async fn tell(security: &Security, address: &str, us: Hello, word: Wo
 
 /// A watch on one member.
 pub(crate) struct RemoteWatch {
-    link: Option<Box<Link>>,
+    link: Option<Box<RaftConnection>>,
 }
 
 impl RemoteWatch {
-    pub async fn next(&mut self) -> Result<Batch, StoreError> {
+    pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         // Take the connection while it is read. If the read is cancelled, the watch is over.
         let over = || StoreError::Unreachable("the watch is over".to_owned());
         let mut link = self.link.take().ok_or_else(over)?;
@@ -219,14 +230,14 @@ impl RemoteWatch {
         let silent = || StoreError::Unreachable("the watch fell silent".to_owned());
         let frame = tokio::time::timeout(SILENT, link.receiver.read()).await.map_err(|_| silent())?;
         match frame {
-            Ok(Frame::Word(Word::News { news, .. })) => {
+            Ok(Frame::Word(ControlMessage::News { news, .. })) => {
                 self.link = Some(link);
                 news
             }
-            Ok(Frame::Word(Word::Refuse(why))) => Err(StoreError::Unreachable(why)),
+            Ok(Frame::Word(ControlMessage::Refuse(why))) => Err(StoreError::Unreachable(why)),
             Ok(_) => {
                 self.link = Some(link);
-                Ok(Batch::default())
+                Ok(WatchBatch::default())
             }
             Err(error) => Err(StoreError::Unreachable(error.to_string())),
         }
@@ -240,14 +251,14 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::store::raft::command::What;
+    use crate::store::raft::command::RaftAction;
     use crate::store::raft::request_access::settings;
 
     /// Accepts one connection, as a member does.
-    async fn accept(listener: &TcpListener, security: &Security) -> Link {
+    async fn accept(listener: &TcpListener, security: &Security) -> RaftConnection {
         let (tcp, _) = listener.accept().await.unwrap();
         let mut link = security.accept(tcp, Hello::new(9, 1, String::new()).unwrap()).await.unwrap();
-        link.sender.write(&Frame::Word(Word::Welcome)).await.unwrap();
+        link.sender.write(&Frame::Word(ControlMessage::Welcome)).await.unwrap();
         link
     }
 
@@ -258,20 +269,20 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let address = Address { host: "127.0.0.1".to_owned(), port };
         let config = settings(&address, "unused".into(), None);
-        let (remote, security) = (Remote::new(&config).unwrap(), Security::new(&config).unwrap());
+        let (remote, security) = (RaftClient::new(&config).unwrap(), Security::new(&config).unwrap());
         let mut member = JoinSet::new();
         member.spawn(async move {
             let mut link = accept(&listener, &security).await;
-            assert!(matches!(link.receiver.read().await, Ok(Frame::Word(Word::Ask { .. }))));
+            assert!(matches!(link.receiver.read().await, Ok(Frame::Word(ControlMessage::Ask { .. }))));
             for _ in 0..3 {
                 assert!(matches!(link.receiver.read().await, Ok(Frame::Ping)));
-                let news = Word::News { number: 1, news: Ok(Batch::default()) };
+                let news = ControlMessage::News { number: 1, news: Ok(WatchBatch::default()) };
                 link.sender.write(&Frame::Word(news)).await.unwrap();
             }
         });
-        let mut watch = remote.watch("/", 1, Patience::within(Duration::from_secs(10))).await.unwrap();
+        let mut watch = remote.watch("/", 1, Timeouts::within(Duration::from_secs(10))).await.unwrap();
         for _ in 0..2 {
-            assert_eq!(watch.next().await, Ok(Batch::default()));
+            assert_eq!(watch.next().await, Ok(WatchBatch::default()));
         }
         member.join_next().await.unwrap().unwrap();
     }
@@ -282,15 +293,15 @@ mod tests {
         let at = |port| Address { host: "127.0.0.1".to_owned(), port };
         let first = at(listener.local_addr().unwrap().port());
         let config = RaftConfig { partner_addrs: vec![at(1)], ..settings(&first, "unused".into(), None) };
-        let (remote, security) = (Remote::new(&config).unwrap(), Security::new(&config).unwrap());
+        let (remote, security) = (RaftClient::new(&config).unwrap(), Security::new(&config).unwrap());
         let mut member = JoinSet::new();
         member.spawn(async move {
             let mut link = accept(&listener, &security).await;
             // Read the request, and close the connection without an answer.
             link.receiver.read().await.unwrap();
         });
-        let grant = Request::Run(What::Grant { lease: 1, ttl: 1000 });
-        let lost = remote.ask(&grant, Patience::within(Duration::from_secs(10))).await;
+        let grant = RaftRequest::Run(RaftAction::Grant { lease: 1, ttl: 1000 });
+        let lost = remote.ask(&grant, Timeouts::within(Duration::from_secs(10))).await;
         assert!(matches!(lost, Err(StoreError::Unknown(_))), "{lost:?}");
         assert_eq!(remote.address(), at(1).to_string());
     }

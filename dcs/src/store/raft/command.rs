@@ -7,7 +7,7 @@ use crate::store::{Committed, Txn};
 
 /// Identifies a command. If it is repeated after a lost answer, it is applied only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Id {
+pub(crate) struct CommandId {
     /// A random number that the member chose when it started.
     pub client: u64,
     /// A counter of this member.
@@ -16,12 +16,12 @@ pub(crate) struct Id {
 
 /// A log entry, or the context of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Command {
-    pub id: Id,
+pub(crate) struct RaftCommand {
+    pub id: CommandId,
     /// An index that was already committed when the command was first proposed. The command is
     /// applied only within a limited number of entries after it. So old results can be deleted.
     pub after: u64,
-    pub what: What,
+    pub what: RaftAction,
     /// Address of the client that requested the command, if it was not the member itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asker: Option<String>,
@@ -29,12 +29,12 @@ pub(crate) struct Command {
 
 /// The action of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum What {
+pub(crate) enum RaftAction {
     /// Runs a transaction.
     Commit(Txn),
     /// Opens a lease with an ID that the client chose. `ttl` is in milliseconds.
     Grant { lease: i64, ttl: u64 },
-    /// Renews a lease. After [`What::RenewInMemory`], this is no entry of the log any more.
+    /// Renews a lease. After [`RaftAction::RenewInMemory`], this is no entry of the log any more.
     Touch { lease: i64 },
     /// Ends a lease. With a generation, only if it was not renewed since then.
     Revoke { lease: i64, generation: Option<u64> },
@@ -55,7 +55,7 @@ pub(crate) enum What {
     Expel { member: String, force: bool },
 }
 
-impl What {
+impl RaftAction {
     /// Returns the lease that it grants, renews or ends.
     pub fn lease(&self) -> Option<i64> {
         match self {
@@ -82,7 +82,7 @@ impl What {
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub(crate) enum CommandOutcome {
     Committed(Committed),
     Done,
     /// The lease does not exist.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-use crate::store::raft::frame::{Frame, FrameError, LONGEST, LONGEST_HELLO, Seals, Word};
-use crate::store::raft::secret::{Keys, LongKey};
+use crate::store::raft::frame::{ControlMessage, Frame, FrameCipher, FrameError, LONGEST, LONGEST_HELLO};
+use crate::store::raft::secret::{ClusterKey, ConnectionKeys};
 use crate::store::raft::security::Security;
 use crate::store::raft::{frame, secret};
 
@@ -119,38 +119,38 @@ struct Version {
     matriarch: u32,
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// An open connection.
-pub(crate) struct Link {
+pub(crate) struct RaftConnection {
     pub them: Hello,
-    pub receiver: Receiver,
-    pub sender: Sender,
+    pub receiver: FrameReader,
+    pub sender: FrameWriter,
     /// The key that the other side has proved to know, if there is a password.
-    pub proved: Option<LongKey>,
+    pub proved: Option<ClusterKey>,
 }
 
 /// The reading half of a connection.
-pub(crate) struct Receiver {
-    stream: ReadHalf<Box<dyn Stream>>,
-    seals: Seals,
+pub(crate) struct FrameReader {
+    stream: ReadHalf<Box<dyn ByteStream>>,
+    seals: FrameCipher,
 }
 
 /// The writing half of a connection.
-pub(crate) struct Sender {
-    stream: WriteHalf<Box<dyn Stream>>,
-    seals: Seals,
+pub(crate) struct FrameWriter {
+    stream: WriteHalf<Box<dyn ByteStream>>,
+    seals: FrameCipher,
 }
 
-impl Receiver {
+impl FrameReader {
     /// Reads one frame. Do not cancel this future, because the rest of the frame would be lost.
     pub async fn read(&mut self) -> Result<Frame, FrameError> {
         Frame::decode(&frame::read(&mut self.stream, &mut self.seals, LONGEST).await?)
     }
 }
 
-impl Sender {
+impl FrameWriter {
     /// Writes one frame, with a timeout of two seconds.
     pub async fn write(&mut self, frame: &Frame) -> Result<(), FrameError> {
         let bytes = frame.encode();
@@ -162,11 +162,11 @@ impl Sender {
 
 impl Security {
     /// Connects to `host:port` and waits until the other side accepts the connection.
-    pub async fn connect(&self, address: &str, us: Hello) -> Result<Link, LinkError> {
+    pub async fn connect(&self, address: &str, us: Hello) -> Result<RaftConnection, LinkError> {
         let connecting = async {
             let tcp = TcpStream::connect(address).await?;
             prepare(&tcp)?;
-            let stream: Box<dyn Stream> = match &self.tls {
+            let stream: Box<dyn ByteStream> = match &self.tls {
                 None => Box::new(tcp),
                 Some((connector, _)) => {
                     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -178,8 +178,8 @@ impl Security {
             };
             let mut link = self.shake(stream, us, true).await?;
             match link.receiver.read().await? {
-                Frame::Word(Word::Welcome) => Ok(link),
-                Frame::Word(Word::Refuse(why)) => Err(LinkError::Refused(why)),
+                Frame::Word(ControlMessage::Welcome) => Ok(link),
+                Frame::Word(ControlMessage::Refuse(why)) => Err(LinkError::Refused(why)),
                 _ => {
                     Err(FrameError::Garbage("it does not say whether this program is welcome".to_owned())
                         .into())
@@ -190,12 +190,12 @@ impl Security {
         connected.map_err(|_| LinkError::Silent(HANDSHAKE))?.map_err(LinkError::judged)
     }
 
-    /// Accepts an incoming connection. The caller must then send [`Word::Welcome`] or
-    /// [`Word::Refuse`].
-    pub async fn accept(&self, tcp: TcpStream, us: Hello) -> Result<Link, LinkError> {
+    /// Accepts an incoming connection. The caller must then send [`ControlMessage::Welcome`] or
+    /// [`ControlMessage::Refuse`].
+    pub async fn accept(&self, tcp: TcpStream, us: Hello) -> Result<RaftConnection, LinkError> {
         let accepting = async {
             prepare(&tcp)?;
-            let stream: Box<dyn Stream> = match &self.tls {
+            let stream: Box<dyn ByteStream> = match &self.tls {
                 None => Box::new(tcp),
                 Some((_, acceptor)) => Box::new(acceptor.accept(tcp).await?),
             };
@@ -208,13 +208,18 @@ impl Security {
     /// Exchanges greetings. With a password, first the connecting side proves that it knows it,
     /// then the other. Proofs and keys depend on both greetings, so they cannot be used for another
     /// connection.
-    async fn shake(&self, mut stream: Box<dyn Stream>, us: Hello, first: bool) -> Result<Link, LinkError> {
+    async fn shake(
+        &self,
+        mut stream: Box<dyn ByteStream>,
+        us: Hello,
+        first: bool,
+    ) -> Result<RaftConnection, LinkError> {
         let no_random = |_| std::io::Error::other("the system gives no random numbers");
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(no_random)?;
         let share = private.compute_public_key().map_err(no_random)?.as_ref().to_vec();
         let us = Hello { sealed: self.has_password(), scope: self.cluster(), share, ..us };
         let ours = serde_json::to_vec(&us).unwrap_or_default();
-        let mut plain = Seals::default();
+        let mut plain = FrameCipher::default();
         frame::write(&mut stream, &mut plain, &ours).await?;
         let theirs = frame::read(&mut stream, &mut plain, LONGEST_HELLO).await?;
         let them = Hello::read(&theirs)?;
@@ -224,29 +229,30 @@ impl Security {
             (true, true) | (false, false) => {}
         }
         let mut proved = None;
-        let (mut reads, mut writes) = (Seals::default(), Seals::default());
+        let (mut reads, mut writes) = (FrameCipher::default(), FrameCipher::default());
         if us.sealed {
             let cluster =
                 if first { common(&us.scope, &them.scope)? } else { common(&them.scope, &us.scope)? };
             let shared = secret::agree(private, &them.share).ok_or(LinkError::Password)?;
             let greetings = if first { [&*ours, &theirs] } else { [&*theirs, &ours] };
             let keys = self.keys(cluster).into_iter();
-            let keys = keys.map(|long| (Keys::new(&long, &shared, greetings), long)).collect();
+            let keys = keys.map(|long| (ConnectionKeys::new(&long, &shared, greetings), long)).collect();
             let (keys, long) = prove(&mut stream, keys, first).await?;
             self.learn(cluster);
-            (reads, writes) = (Seals::with(keys.direction(!first)), Seals::with(keys.direction(first)));
+            (reads, writes) =
+                (FrameCipher::with(keys.direction(!first)), FrameCipher::with(keys.direction(first)));
             proved = Some(long);
         }
         let (reader, writer) = tokio::io::split(stream);
-        let receiver = Receiver { stream: reader, seals: reads };
-        let mut sender = Sender { stream: writer, seals: writes };
+        let receiver = FrameReader { stream: reader, seals: reads };
+        let mut sender = FrameWriter { stream: writer, seals: writes };
         if us.cluster != 0 && them.cluster != 0 && us.cluster != them.cluster {
             let why = LinkError::Cluster { ours: us.cluster, theirs: them.cluster };
             let said = LinkError::Cluster { ours: them.cluster, theirs: us.cluster };
-            sender.write(&Frame::Word(Word::Refuse(said.to_string()))).await?;
+            sender.write(&Frame::Word(ControlMessage::Refuse(said.to_string()))).await?;
             return Err(why);
         }
-        Ok(Link { them, receiver, sender, proved })
+        Ok(RaftConnection { them, receiver, sender, proved })
     }
 }
 
@@ -264,18 +270,18 @@ fn common<'a>(connects: &str, listens: &'a str) -> Result<&'a str, LinkError> {
 /// Each side proves that it knows a password of the other. Returns the keys of the newest common
 /// password.
 async fn prove(
-    stream: &mut Box<dyn Stream>,
-    keys: Vec<(Keys, LongKey)>,
+    stream: &mut Box<dyn ByteStream>,
+    keys: Vec<(ConnectionKeys, ClusterKey)>,
     first: bool,
-) -> Result<(Keys, LongKey), LinkError> {
-    let mut plain = Seals::default();
+) -> Result<(ConnectionKeys, ClusterKey), LinkError> {
+    let mut plain = FrameCipher::default();
     let proofs = |connects: bool| keys.iter().filter_map(move |(keys, _)| keys.proof(connects));
     if first {
         let all: Vec<u8> = proofs(true).flat_map(|proof| proof.as_ref().to_vec()).collect();
         frame::write(stream, &mut plain, &all).await?;
     }
     let theirs = frame::read(stream, &mut plain, LONGEST_HELLO).await?;
-    let fits = |(keys, _): &(Keys, LongKey)| {
+    let fits = |(keys, _): &(ConnectionKeys, ClusterKey)| {
         theirs.chunks(PROOF).take(MOST_PASSWORDS).any(|proof| keys.is_proof(!first, proof))
     };
     let common = keys.into_iter().find(fits);

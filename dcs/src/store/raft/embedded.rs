@@ -13,16 +13,16 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::Moment;
-use crate::store::raft::change::MemberChange;
-use crate::store::raft::command::What;
+use crate::store::raft::command::RaftAction;
 use crate::store::raft::event_log::Presence;
-use crate::store::raft::log::{Identity, Log};
-use crate::store::raft::node::{Drive, DriveError};
-use crate::store::raft::request::{Introduction, Reply, Request};
+use crate::store::raft::log::{MemberIdentity, RaftLog};
+use crate::store::raft::member_change::MemberChange;
+use crate::store::raft::node::{RaftNode, RaftNodeError};
+use crate::store::raft::request::{Introduction, RaftReply, RaftRequest};
 use crate::store::raft::security::Security;
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::state_machine::StateMachine;
 use crate::store::raft::ticks::Timing;
-use crate::store::raft::transport::{Input, Wire};
+use crate::store::raft::transport::{RaftInput, Transport};
 use crate::store::raft::watch::RaftWatch;
 use crate::store::raft::{join, peer, server};
 use crate::store::{StoreError, Txn, Write};
@@ -35,13 +35,13 @@ const CHANGES: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A member of the Raft store in this process. All clones are the same member. It stops at
-/// [`Embedded::stop`] or when the last clone is dropped. Then requests return
+/// [`EmbeddedMember::stop`] or when the last clone is dropped. Then requests return
 /// [`StoreError::Unreachable`].
 #[derive(Clone)]
-pub struct Embedded(Arc<Inner>);
+pub struct EmbeddedMember(Arc<EmbeddedInner>);
 
-struct Inner {
-    wire: Arc<Wire>,
+struct EmbeddedInner {
+    transport: Arc<Transport>,
     /// Stops the member, also when it is dropped.
     stop: watch::Sender<bool>,
     changes: Mutex<mpsc::Receiver<MemberChange>>,
@@ -69,7 +69,7 @@ pub struct StoreMember {
     pub name: String,
 }
 
-impl Embedded {
+impl EmbeddedMember {
     /// Starts a member with a thread of its own, and returns at once. Until the member reaches a
     /// quorum, requests time out with [`StoreError::Unreachable`].
     ///
@@ -80,11 +80,11 @@ impl Embedded {
         Self::run(config, None)
     }
 
-    /// Like [`Embedded::start`], but the member never creates a store alone. It waits for the members of
+    /// Like [`EmbeddedMember::start`], but the member never creates a store alone. It waits for the members of
     /// an existing store, and logs `why`: the reason, and what the operator must do.
     ///
     /// # Errors
-    /// The same as for [`Embedded::start`].
+    /// The same as for [`EmbeddedMember::start`].
     pub fn start_not_alone(config: &RaftConfig, why: String) -> Result<Self, StoreError> {
         Self::run(config, Some(why))
     }
@@ -104,7 +104,7 @@ impl Embedded {
         }
         let fresh =
             super::random().ok_or_else(|| settings("the system gives no random numbers".to_owned()))?;
-        let log = Log::open(&config.data_dir, fresh).map_err(|error| settings(error.to_string()))?;
+        let log = RaftLog::open(&config.data_dir, fresh).map_err(|error| settings(error.to_string()))?;
         let others: Vec<String> = config.partner_addrs.iter().map(ToString::to_string).collect();
         let list: BTreeSet<String> = others.iter().cloned().chain([address.to_string()]).collect();
         let introduction = Introduction {
@@ -117,7 +117,7 @@ impl Embedded {
         let (inputs, taken) = mpsc::channel(INPUTS);
         let us = (log.identity.member, config.name.clone().unwrap_or_default(), address.to_string());
         let (change, changes) = mpsc::channel(CHANGES);
-        let wire = Arc::new(Wire::new(us, security, (inputs, change), introduction));
+        let transport = Arc::new(Transport::new(us, security, (inputs, change), introduction));
         let (tell, ended) = watch::channel(None);
         let (stop, mut stopping) = watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -125,7 +125,7 @@ impl Embedded {
             settings(format!("the embedded store's thread cannot be started: {error}"))
         };
         let runtime = runtime.map_err(no_thread)?;
-        let (raft, timing) = (Arc::clone(&wire), timing(config));
+        let (raft, timing) = (Arc::clone(&transport), timing(config));
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
             let ring = raft.ring.clone();
             let member = async {
@@ -149,10 +149,10 @@ impl Embedded {
             tell.send_replace(Some(why));
         });
         thread.map_err(no_thread)?;
-        Ok(Self(Arc::new(Inner { wire, stop, changes: Mutex::new(changes), ended })))
+        Ok(Self(Arc::new(EmbeddedInner { transport, stop, changes: Mutex::new(changes), ended })))
     }
 
-    /// Waits until the member has ended, and returns the reason. If [`Embedded::stop`] was not
+    /// Waits until the member has ended, and returns the reason. If [`EmbeddedMember::stop`] was not
     /// called, the process must exit with this message, because its disk or memory may be damaged.
     pub async fn ended(&self) -> String {
         let mut ended = self.0.ended.clone();
@@ -163,13 +163,13 @@ impl Embedded {
     /// Returns the other members that this one cannot reach: address, name and reason of each.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
-        let (others, names) = (self.0.wire.others.borrow().clone(), self.0.wire.names());
+        let (others, names) = (self.0.transport.others.borrow().clone(), self.0.transport.names());
         let line = |(id, (why, _)): (u64, (String, Moment))| {
             let address = others.get(&id)?;
             let name = names.get(&id).map(|name| format!(" ({name})")).unwrap_or_default();
             Some(format!("{address}{name}: {why}"))
         };
-        self.0.wire.faults().into_iter().filter_map(line).collect()
+        self.0.transport.faults().into_iter().filter_map(line).collect()
     }
 
     /// Returns the next membership change while this member is the Raft leader. Waits forever after
@@ -195,11 +195,11 @@ impl Embedded {
     /// certificates remain. The old settings then stay valid.
     pub fn reload(&self, config: &RaftConfig) -> Result<(), StoreError> {
         let security = Security::of_member(config)?;
-        if security.is_open() && !self.0.wire.security().is_open() {
+        if security.is_open() && !self.0.transport.security().is_open() {
             let why = "the embedded store has a password or certificates: they can be changed, but not left out, while it runs";
             return Err(StoreError::Settings(why.to_owned()));
         }
-        self.0.wire.set_security(security);
+        self.0.transport.set_security(security);
         Ok(())
     }
 
@@ -207,18 +207,18 @@ impl Embedded {
     /// the Raft leader.
     #[must_use]
     pub fn silent_voters(&self) -> usize {
-        self.0.wire.missed()
+        self.0.transport.missed()
     }
 
     /// Transfers the Raft leadership to another member, before this one is stopped.
     pub fn transfer_leadership(&self) {
-        let _ = self.0.wire.inputs.try_send(Input::TransferLeadership);
+        let _ = self.0.transport.inputs.try_send(RaftInput::TransferLeadership);
     }
 
     /// Blocks all connections with these addresses until the next call. For tests of network
     /// partitions.
     pub fn cut(&self, addresses: &[Address]) {
-        self.0.wire.set_cut(addresses.iter().map(ToString::to_string).collect());
+        self.0.transport.set_cut(addresses.iter().map(ToString::to_string).collect());
     }
 
     /// Writes a key without conditions or lease, as an operator would.
@@ -242,29 +242,33 @@ impl Embedded {
     /// # Errors
     /// The same as for [`crate::Dcs`].
     pub async fn revoke(&self, lease: i64) -> Result<(), StoreError> {
-        let what = What::Revoke { lease, generation: None };
-        self.ask(Request::Run(what), PATIENCE).await.map(drop)
+        let what = RaftAction::Revoke { lease, generation: None };
+        self.ask(RaftRequest::Run(what), PATIENCE).await.map(drop)
     }
 
     async fn write(&self, write: Write) -> Result<(), StoreError> {
         let txn = Txn { then: vec![write], ..Txn::default() };
-        self.ask(Request::Run(What::Commit(txn)), PATIENCE).await.map(drop)
+        self.ask(RaftRequest::Run(RaftAction::Commit(txn)), PATIENCE).await.map(drop)
     }
 
     /// Deletes all stored events, so that watchers must read all records again. For tests.
     pub fn forget_events(&self) {
-        self.0.wire.ring.forget();
+        self.0.transport.ring.forget();
     }
 
-    pub(crate) async fn ask(&self, request: Request, patience: Duration) -> Result<Reply, StoreError> {
+    pub(crate) async fn ask(
+        &self,
+        request: RaftRequest,
+        patience: Duration,
+    ) -> Result<RaftReply, StoreError> {
         if self.0.ended.borrow().is_some() {
             return Err(StoreError::Unreachable("this member of the embedded store has ended".to_owned()));
         }
-        server::ask(&self.0.wire, request, None, patience).await
+        server::ask(&self.0.transport, request, None, patience).await
     }
 
     pub(crate) fn watch(&self, prefix: &str, from: i64) -> Result<RaftWatch, StoreError> {
-        Ok(RaftWatch::Local(Box::new(self.0.wire.ring.watch(prefix, from)?)))
+        Ok(RaftWatch::Local(Box::new(self.0.transport.ring.watch(prefix, from)?)))
     }
 }
 
@@ -303,36 +307,38 @@ fn listen(bind: &Address, open: bool) -> Result<std::net::TcpListener, String> {
 
 /// Serves all connections, and runs the Raft node.
 async fn serve(
-    wire: Arc<Wire>,
-    (log, timing): (Log, Timing),
-    inputs: mpsc::Receiver<Input>,
+    transport: Arc<Transport>,
+    (log, timing): (RaftLog, Timing),
+    inputs: mpsc::Receiver<RaftInput>,
     listener: std::net::TcpListener,
     (others, not_alone): (Vec<String>, Option<String>),
-) -> Result<(), DriveError> {
+) -> Result<(), RaftNodeError> {
     let mut tasks = JoinSet::new();
     match TcpListener::from_std(listener) {
         Ok(listener) => {
-            tasks.spawn(server::serve(Arc::clone(&wire), listener));
+            tasks.spawn(server::serve(Arc::clone(&transport), listener));
         }
         Err(error) => tracing::error!("the embedded store cannot listen: {error}"),
     }
-    tasks.spawn(peer::keep_all(Arc::clone(&wire)));
-    tasks.spawn(join::find(Arc::clone(&wire), others, not_alone));
-    drive(wire, log, timing, inputs).await
+    tasks.spawn(peer::keep_all(Arc::clone(&transport)));
+    tasks.spawn(join::find(Arc::clone(&transport), others, not_alone));
+    drive(transport, log, timing, inputs).await
 }
 
 /// Runs the Raft node. Waits until this member belongs to a store.
 async fn drive(
-    wire: Arc<Wire>,
-    mut log: Log,
+    transport: Arc<Transport>,
+    mut log: RaftLog,
     timing: Timing,
-    mut inputs: mpsc::Receiver<Input>,
-) -> Result<(), DriveError> {
+    mut inputs: mpsc::Receiver<RaftInput>,
+) -> Result<(), RaftNodeError> {
     let mut waiting = Vec::new();
     while log.identity.cluster == 0 {
         match tokio::time::timeout(Duration::from_millis(50), inputs.recv()).await {
-            Ok(Some(Input::Formed { cluster, founders })) => form(&wire, &mut log, cluster, founders)?,
-            Ok(Some(Input::Request { request, asker, end, reply })) => {
+            Ok(Some(RaftInput::Formed { cluster, founders })) => {
+                form(&transport, &mut log, cluster, founders)?
+            }
+            Ok(Some(RaftInput::Request { request, asker, end, reply })) => {
                 waiting.push((request, asker, end, reply));
             }
             Ok(None) => return Ok(()),
@@ -340,21 +346,26 @@ async fn drive(
         }
         let now = Moment::now();
         for (.., reply) in waiting.extract_if(.., |(_, _, end, _)| *end <= now) {
-            let why = format!("the embedded store is not founded yet: {}", wire.awaited());
+            let why = format!("the embedded store is not founded yet: {}", transport.awaited());
             let _ = reply.send(Err(StoreError::Unreachable(why)));
         }
     }
-    let mut drive = Box::new(Drive::new(wire, log, timing)?);
+    let mut drive = Box::new(RaftNode::new(transport, log, timing)?);
     for (request, asker, end, reply) in waiting {
         drive.request(request, asker, end, reply);
     }
     drive.run(&mut inputs).await
 }
 
-fn form(wire: &Wire, log: &mut Log, cluster: u64, founders: BTreeMap<u64, String>) -> Result<(), DriveError> {
-    let identity = Identity { cluster, founders: founders.clone(), ..log.identity.clone() };
+fn form(
+    transport: &Transport,
+    log: &mut RaftLog,
+    cluster: u64,
+    founders: BTreeMap<u64, String>,
+) -> Result<(), RaftNodeError> {
+    let identity = MemberIdentity { cluster, founders: founders.clone(), ..log.identity.clone() };
     if founders.contains_key(&identity.member) {
-        let data = Machine::new(founders.clone()).encode();
+        let data = StateMachine::new(founders.clone()).encode();
         let mut snapshot = Snapshot { data, ..Snapshot::default() };
         let meta = snapshot.mut_metadata();
         (meta.index, meta.term) = (1, 1);
@@ -367,7 +378,7 @@ fn form(wire: &Wire, log: &mut Log, cluster: u64, founders: BTreeMap<u64, String
         log.set_identity(identity)?;
         tracing::info!("this member joins the embedded store {cluster:x}");
     }
-    wire.introduction.send_modify(|us| {
+    transport.introduction.send_modify(|us| {
         us.cluster = cluster;
         us.founders = founders;
     });

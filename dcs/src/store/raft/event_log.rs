@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::store::{Batch, Event, StoreError};
+use crate::store::{StoreError, WatchBatch, WatchEvent};
 
 /// Number of events to keep.
 const KEPT: usize = 4096;
@@ -16,8 +16,8 @@ const KEPT: usize = 4096;
 pub(crate) const LOST: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-struct Events {
-    kept: VecDeque<(i64, Event)>,
+struct RecentEvents {
+    kept: VecDeque<(i64, WatchEvent)>,
     /// Events up to this revision were deleted.
     forgotten: i64,
     revision: i64,
@@ -25,8 +25,8 @@ struct Events {
 
 /// The events of one member. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Ring {
-    events: Arc<Mutex<Events>>,
+pub(crate) struct EventLog {
+    events: Arc<Mutex<RecentEvents>>,
     changed: Arc<watch::Sender<Presence>>,
 }
 
@@ -41,18 +41,18 @@ pub(crate) enum Presence {
     Ended,
 }
 
-impl Ring {
+impl EventLog {
     pub fn new() -> Self {
         Self { events: Arc::default(), changed: Arc::new(watch::Sender::new(Presence::Lost)) }
     }
 
-    fn events(&self) -> MutexGuard<'_, Events> {
+    fn events(&self) -> MutexGuard<'_, RecentEvents> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts with empty events at this revision, for example after a snapshot.
     pub fn restart(&self, revision: i64) {
-        *self.events() = Events { kept: VecDeque::new(), forgotten: revision, revision };
+        *self.events() = RecentEvents { kept: VecDeque::new(), forgotten: revision, revision };
         self.changed.send_modify(|_| {});
     }
 
@@ -62,7 +62,7 @@ impl Ring {
     }
 
     /// Adds the events of a command that was applied at this revision.
-    pub fn push(&self, revision: i64, new: Vec<Event>) {
+    pub fn push(&self, revision: i64, new: Vec<WatchEvent>) {
         if new.is_empty() {
             return;
         }
@@ -93,9 +93,9 @@ impl Ring {
 
     /// Watches all keys below `prefix`, starting with revision `from`. Fails if the store is not
     /// reachable.
-    pub fn watch(&self, prefix: &str, from: i64) -> Result<Watching, StoreError> {
+    pub fn watch(&self, prefix: &str, from: i64) -> Result<PrefixWatch, StoreError> {
         self.changed.borrow().check()?;
-        Ok(Watching {
+        Ok(PrefixWatch {
             ring: self.clone(),
             prefix: prefix.to_owned(),
             from,
@@ -115,17 +115,17 @@ impl Presence {
 }
 
 /// A watch on all keys below a prefix.
-pub(crate) struct Watching {
-    ring: Ring,
+pub(crate) struct PrefixWatch {
+    ring: EventLog,
     prefix: String,
     /// The next revision to deliver.
     from: i64,
     changed: watch::Receiver<Presence>,
 }
 
-impl Watching {
+impl PrefixWatch {
     /// Waits for the next events. If this future is cancelled, no events are lost.
-    pub async fn next(&mut self) -> Result<Batch, StoreError> {
+    pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         loop {
             let presence = *self.changed.borrow_and_update();
             if let Some(batch) = self.ready()? {
@@ -138,21 +138,21 @@ impl Watching {
         }
     }
 
-    fn ready(&mut self) -> Result<Option<Batch>, StoreError> {
+    fn ready(&mut self) -> Result<Option<WatchBatch>, StoreError> {
         let events = self.ring.events();
         if self.from <= events.forgotten && self.from <= events.revision {
             return Err(StoreError::Gap(format!("revision {} is forgotten", self.from)));
         }
-        let ours = |event: &Event| match event {
-            Event::Put(record) => record.key.starts_with(&self.prefix),
-            Event::Delete { key, .. } => key.starts_with(&self.prefix),
+        let ours = |event: &WatchEvent| match event {
+            WatchEvent::Put(record) => record.key.starts_with(&self.prefix),
+            WatchEvent::Delete { key, .. } => key.starts_with(&self.prefix),
         };
         let new = events.kept.iter().filter(|(at, event)| *at >= self.from && ours(event));
-        let new: Vec<Event> = new.map(|(_, event)| event.clone()).collect();
+        let new: Vec<WatchEvent> = new.map(|(_, event)| event.clone()).collect();
         if new.is_empty() {
             return Ok(None);
         }
         self.from = events.revision + 1;
-        Ok(Some(Batch { events: new }))
+        Ok(Some(WatchBatch { events: new }))
     }
 }

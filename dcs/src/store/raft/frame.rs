@@ -7,9 +7,9 @@ use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::store::raft::command::{Command, Id};
-use crate::store::raft::request::{Reply, Request};
-use crate::store::{Batch, StoreError};
+use crate::store::raft::command::{CommandId, RaftCommand};
+use crate::store::raft::request::{RaftReply, RaftRequest};
+use crate::store::{StoreError, WatchBatch};
 
 /// Maximum length of a frame, in bytes.
 pub(crate) const LONGEST: usize = 8 << 20;
@@ -38,23 +38,23 @@ pub(crate) enum Frame {
     Ping,
     /// A Raft message.
     Raft(Box<Message>),
-    Word(Word),
+    Word(ControlMessage),
 }
 
 /// Messages of members and clients that are not part of the Raft protocol.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Word {
+pub(crate) enum ControlMessage {
     /// Asks the Raft leader to propose a command.
-    Propose(Command),
+    Propose(RaftCommand),
     /// The command was not proposed. `refused` has the reason; `None` if the receiver is not the
     /// leader.
-    Turned { id: Id, refused: Option<String> },
+    Turned { id: CommandId, refused: Option<String> },
     /// A request. `patience` is its timeout in milliseconds.
-    Ask { number: u64, request: Request, patience: u64 },
+    Ask { number: u64, request: RaftRequest, patience: u64 },
     /// The answer to a request.
-    Answer { number: u64, answer: Result<Reply, StoreError> },
+    Answer { number: u64, answer: Result<RaftReply, StoreError> },
     /// Events of a watch. An error ends the watch.
-    News { number: u64, news: Result<Batch, StoreError> },
+    News { number: u64, news: Result<WatchBatch, StoreError> },
     /// A new member asks to join. Other members send this to the leader.
     Join { member: u64, address: String },
     /// Accepts a new connection. This is the first message to the client.
@@ -137,12 +137,12 @@ fn check(message: &Message) -> Result<(), String> {
 /// Encrypts one direction of a connection, if there is a password. Each connection has its own key,
 /// and each frame a number. So frames cannot be read, changed, repeated or left out.
 #[derive(Debug, Default)]
-pub(crate) struct Seals {
+pub(crate) struct FrameCipher {
     key: Option<LessSafeKey>,
     count: u64,
 }
 
-impl Seals {
+impl FrameCipher {
     pub fn with(key: Option<LessSafeKey>) -> Self {
         Self { key, count: 0 }
     }
@@ -175,7 +175,7 @@ impl Seals {
 /// Writes one frame.
 pub(crate) async fn write(
     writer: &mut (impl AsyncWrite + Unpin),
-    seals: &mut Seals,
+    seals: &mut FrameCipher,
     content: &[u8],
 ) -> Result<(), FrameError> {
     let sealed = seals.seal(content)?;
@@ -194,7 +194,7 @@ pub(crate) async fn write(
 /// be lost.
 pub(crate) async fn read(
     reader: &mut (impl AsyncRead + Unpin),
-    seals: &mut Seals,
+    seals: &mut FrameCipher,
     longest: usize,
 ) -> Result<Vec<u8>, FrameError> {
     let mut length = [0; 4];

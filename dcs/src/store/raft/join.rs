@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 
 use crate::Moment;
 use crate::store::raft::client;
-use crate::store::raft::frame::Word;
-use crate::store::raft::request::{Introduction, Reply};
-use crate::store::raft::transport::{Input, Wire};
+use crate::store::raft::frame::ControlMessage;
+use crate::store::raft::request::{Introduction, RaftReply};
+use crate::store::raft::transport::{RaftInput, Transport};
 
 /// Pause between the questions to the other members.
 const PACE: Duration = Duration::from_millis(150);
@@ -27,33 +27,33 @@ const ALONE: Duration = Duration::from_secs(1);
 
 /// What to do after the answers of the other members.
 #[derive(Debug, PartialEq, Eq)]
-enum Finding {
+enum JoinDecision {
     Formed { cluster: u64, founders: BTreeMap<u64, String> },
     Wait(String),
 }
 
 /// Runs until this member belongs to a store. With `not_alone` it never creates one alone: this text
 /// says why, and what the operator must do.
-pub(crate) async fn find(wire: Arc<Wire>, partners: Vec<String>, not_alone: Option<String>) {
+pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_alone: Option<String>) {
     let partners: BTreeSet<String> = partners.into_iter().collect();
     let mut said: BTreeMap<String, Moment> = BTreeMap::new();
-    if partners.is_empty() && wire.introduction.borrow().cluster == 0 {
+    if partners.is_empty() && transport.introduction.borrow().cluster == 0 {
         tokio::time::sleep(ALONE).await;
     }
     loop {
-        let us = wire.introduction.borrow().clone();
-        if us.cluster != 0 && us.known.contains(&wire.address) {
+        let us = transport.introduction.borrow().clone();
+        if us.cluster != 0 && us.known.contains(&transport.address) {
             return;
         }
-        let others = if partners.is_empty() { wire.callers() } else { partners.clone() };
-        let answers = ask_all(&wire, &others).await;
+        let others = if partners.is_empty() { transport.callers() } else { partners.clone() };
+        let answers = ask_all(&transport, &others).await;
         let waits = if us.cluster == 0 {
             let finding = match &not_alone {
-                Some(why) if answers.is_empty() => Finding::Wait(why.clone()),
-                _ => judge(&us, &wire.address, &answers),
+                Some(why) if answers.is_empty() => JoinDecision::Wait(why.clone()),
+                _ => judge(&us, &transport.address, &answers),
             };
             match finding {
-                Finding::Formed { cluster, founders } => {
+                JoinDecision::Formed { cluster, founders } => {
                     if partners.is_empty() && !answers.is_empty() {
                         let callers = answers.keys().cloned().collect::<Vec<_>>().join(", ");
                         tracing::warn!(
@@ -61,20 +61,20 @@ pub(crate) async fn find(wire: Arc<Wire>, partners: Vec<String>, not_alone: Opti
                              them; write them into raft.partner_addrs: {callers}"
                         );
                     }
-                    let mut formed = wire.introduction.subscribe();
-                    if wire.inputs.try_send(Input::Formed { cluster, founders }).is_ok() {
+                    let mut formed = transport.introduction.subscribe();
+                    if transport.inputs.try_send(RaftInput::Formed { cluster, founders }).is_ok() {
                         let forming = formed.wait_for(|us| us.cluster != 0);
                         let _ = tokio::time::timeout(SAY, forming).await;
                         continue;
                     }
                     "this member is busy".to_owned()
                 }
-                Finding::Wait(why) => why,
+                JoinDecision::Wait(why) => why,
             }
         } else {
-            ask_to_join(&wire, us.cluster, &answers).await
+            ask_to_join(&transport, us.cluster, &answers).await
         };
-        wire.set_awaited(&waits);
+        transport.set_awaited(&waits);
         let now = Moment::now();
         // Keep several messages, because an unreachable member can cause different errors in turn.
         said.retain(|_, when| now.since(*when) < SAY);
@@ -86,21 +86,21 @@ pub(crate) async fn find(wire: Arc<Wire>, partners: Vec<String>, not_alone: Opti
     }
 }
 
-type Answers = BTreeMap<String, Result<Introduction, String>>;
+type Introductions = BTreeMap<String, Result<Introduction, String>>;
 
-async fn ask_all(wire: &Arc<Wire>, others: &BTreeSet<String>) -> Answers {
+async fn ask_all(transport: &Arc<Transport>, others: &BTreeSet<String>) -> Introductions {
     let mut asking = JoinSet::new();
     for address in others.iter().cloned() {
-        let wire = Arc::clone(wire);
+        let transport = Arc::clone(transport);
         asking.spawn(async move {
-            let hello = wire.hello().map_err(|error| error.to_string());
+            let hello = transport.hello().map_err(|error| error.to_string());
             let answer = match hello {
-                _ if wire.is_cut(&address) => Err("cut off by a test".to_owned()),
-                Ok(hello) => client::introduce(&wire.security(), &address, hello).await,
+                _ if transport.is_cut(&address) => Err("cut off by a test".to_owned()),
+                Ok(hello) => client::introduce(&transport.security(), &address, hello).await,
                 Err(why) => Err(why),
             };
             let answer = answer.and_then(|reply| match reply {
-                Reply::Introduced(them) => Ok(them),
+                RaftReply::Introduced(them) => Ok(them),
                 _ => Err("it did not say who it is".to_owned()),
             });
             (address, answer)
@@ -118,16 +118,16 @@ async fn ask_all(wire: &Arc<Wire>, others: &BTreeSet<String>) -> Answers {
 /// All members with the same answers create the same store ID. If two members see different
 /// answers, they create different IDs. Only one can get a quorum, because each member joins only
 /// one store.
-fn judge(us: &Introduction, address: &str, answers: &Answers) -> Finding {
+fn judge(us: &Introduction, address: &str, answers: &Introductions) -> JoinDecision {
     let mut stores = answers.values().flatten().filter(|them| them.cluster != 0);
     if let Some(store) = stores.next() {
         if let Some(other) = stores.find(|other| other.cluster != store.cluster) {
             let (one, other) = (store.cluster, other.cluster);
-            return Finding::Wait(format!(
+            return JoinDecision::Wait(format!(
                 "partner_addrs names members of two stores ({one:x} and {other:x}), which are never joined"
             ));
         }
-        return Finding::Formed { cluster: store.cluster, founders: store.founders.clone() };
+        return JoinDecision::Formed { cluster: store.cluster, founders: store.founders.clone() };
     }
     let missing: Vec<String> = answers
         .iter()
@@ -135,7 +135,7 @@ fn judge(us: &Introduction, address: &str, answers: &Answers) -> Finding {
         .collect();
     if !missing.is_empty() {
         let missing = missing.join(", ");
-        return Finding::Wait(format!(
+        return JoinDecision::Wait(format!(
             "it is founded only when all its members are there; missing: {missing}"
         ));
     }
@@ -144,7 +144,7 @@ fn judge(us: &Introduction, address: &str, answers: &Answers) -> Finding {
             && them.list != us.list
         {
             let (ours, theirs) = (us.list.join(", "), them.list.join(", "));
-            return Finding::Wait(format!(
+            return JoinDecision::Wait(format!(
                 "the configurations name different members: here {ours}, at {other} {theirs}; write the same everywhere"
             ));
         }
@@ -155,7 +155,9 @@ fn judge(us: &Introduction, address: &str, answers: &Answers) -> Finding {
     );
     let addresses: BTreeSet<&String> = founders.values().collect();
     if founders.len() != answers.len() + 1 || addresses.len() != founders.len() {
-        return Finding::Wait("two members have one identity: one data_dir is a copy of another".to_owned());
+        return JoinDecision::Wait(
+            "two members have one identity: one data_dir is a copy of another".to_owned(),
+        );
     }
     let mut context = Context::new(&SHA256);
     for (member, address) in &founders {
@@ -165,21 +167,22 @@ fn judge(us: &Introduction, address: &str, answers: &Answers) -> Finding {
     }
     let digest = context.finish();
     let cluster = digest.as_ref().iter().take(8).fold(0, |sum: u64, byte| (sum << 8) | u64::from(*byte));
-    Finding::Formed { cluster: cluster.max(1), founders }
+    JoinDecision::Formed { cluster: cluster.max(1), founders }
 }
 
 /// Asks all members of the store to let this member join. Returns what it still waits for.
-async fn ask_to_join(wire: &Arc<Wire>, cluster: u64, answers: &Answers) -> String {
+async fn ask_to_join(transport: &Arc<Transport>, cluster: u64, answers: &Introductions) -> String {
     let mut known = false;
     let mut asked = 0;
     for (address, them) in answers {
         let Ok(them) = them else { continue };
-        if them.cluster == cluster && them.known.contains(&wire.address) {
+        if them.cluster == cluster && them.known.contains(&transport.address) {
             known = true;
         }
-        let Ok(hello) = wire.hello() else { continue };
-        let word = Word::Join { member: wire.member, address: wire.address.clone() };
-        if them.cluster == cluster && client::tell(&wire.security(), address, hello, word).await.is_ok() {
+        let Ok(hello) = transport.hello() else { continue };
+        let word = ControlMessage::Join { member: transport.member, address: transport.address.clone() };
+        if them.cluster == cluster && client::tell(&transport.security(), address, hello, word).await.is_ok()
+        {
             asked += 1;
         }
     }
@@ -194,7 +197,10 @@ async fn ask_to_join(wire: &Arc<Wire>, cluster: u64, answers: &Answers) -> Strin
         }
         (_, true) => "this member is let in and catches up".to_owned(),
         (_, false) => {
-            format!("it does not know this member: let it in with matriarchctl store add {}", wire.address)
+            format!(
+                "it does not know this member: let it in with matriarchctl store add {}",
+                transport.address
+            )
         }
     }
 }
@@ -208,7 +214,7 @@ mod tests {
         Introduction { member, cluster, founders: BTreeMap::new(), list, known: Vec::new() }
     }
 
-    fn answers(given: &[(&str, Result<Introduction, &str>)]) -> Answers {
+    fn answers(given: &[(&str, Result<Introduction, &str>)]) -> Introductions {
         let own = |(address, answer): &(&str, Result<Introduction, &str>)| {
             ((*address).to_owned(), answer.clone().map_err(str::to_owned))
         };
@@ -216,35 +222,35 @@ mod tests {
     }
 
     #[test]
-    fn everybody_founds_the_same_store() {
+    fn all_members_create_the_same_store() {
         let one = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(intro(3, 0)))]));
         let other = judge(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(2, 0)))]));
         assert_eq!(one, other);
-        let Finding::Formed { cluster, founders } = one else { panic!("{one:?}") };
+        let JoinDecision::Formed { cluster, founders } = one else { panic!("{one:?}") };
         assert!(cluster != 0 && founders.len() == 3);
         // Another member ID results in another store.
         let changed = judge(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(4, 0)))]));
-        assert!(matches!(changed, Finding::Formed { cluster: new, .. } if new != cluster));
+        assert!(matches!(changed, JoinDecision::Formed { cluster: new, .. } if new != cluster));
     }
 
     #[test]
-    fn nobody_founds_a_store_while_somebody_is_missing() {
+    fn no_store_is_created_while_a_member_is_missing() {
         let missing = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Err("refused"))]));
-        assert!(matches!(missing, Finding::Wait(why) if why.contains("c (refused)")));
+        assert!(matches!(missing, JoinDecision::Wait(why) if why.contains("c (refused)")));
         let mut other = intro(3, 0);
         other.list.pop();
         let lists = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(other))]));
-        assert!(matches!(lists, Finding::Wait(why) if why.contains("different members")));
+        assert!(matches!(lists, JoinDecision::Wait(why) if why.contains("different members")));
         let copied = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(1, 0))), ("c", Ok(intro(3, 0)))]));
-        assert!(matches!(copied, Finding::Wait(why) if why.contains("copy")));
+        assert!(matches!(copied, JoinDecision::Wait(why) if why.contains("copy")));
     }
 
     #[test]
     fn a_store_that_exists_is_joined() {
         let found = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Err("refused"))]));
-        assert!(matches!(found, Finding::Formed { cluster: 7, .. }));
+        assert!(matches!(found, JoinDecision::Formed { cluster: 7, .. }));
         // F93
         let two = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Ok(intro(3, 8)))]));
-        assert!(matches!(two, Finding::Wait(why) if why.contains("two stores")));
+        assert!(matches!(two, JoinDecision::Wait(why) if why.contains("two stores")));
     }
 }

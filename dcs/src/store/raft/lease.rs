@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use crate::Moment;
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::state_machine::StateMachine;
 
 /// Time after which a proposal is repeated.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const EVERY_LEASE: i64 = 0;
 /// from the holder's time.
 #[derive(Debug)]
 pub(crate) struct Renewals {
-    /// Measured with [`Moment::unslewed`].
+    /// Measured with [`Moment::monotonic_raw`].
     last: BTreeMap<i64, Moment>,
     /// Renewals before this time may be missing in `last`.
     unknown: Moment,
@@ -87,7 +87,7 @@ impl Renewals {
     }
 
     /// Returns the expired leases with their generation, each at most once a second.
-    pub fn expired(&mut self, machine: &Machine, now: Moment) -> Vec<(i64, u64)> {
+    pub fn expired(&mut self, machine: &StateMachine, now: Moment) -> Vec<(i64, u64)> {
         let all = machine.leases().filter(|(lease, _, ttl)| self.left(*lease, *ttl, now).is_zero());
         let expired: Vec<(i64, u64)> = all.map(|(lease, generation, _)| (lease, generation)).collect();
         self.ending.extend(expired.iter().map(|(lease, _)| (*lease, now)));
@@ -95,7 +95,7 @@ impl Renewals {
     }
 
     /// Returns when [`Renewals::expired`] has the next lease, if none is renewed until then.
-    pub fn next_end(&self, machine: &Machine, now: Moment) -> Option<Duration> {
+    pub fn next_end(&self, machine: &StateMachine, now: Moment) -> Option<Duration> {
         machine.leases().map(|(lease, _, ttl)| self.left(lease, ttl, now)).min()
     }
 
@@ -163,14 +163,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::raft::command::{Command, Id, What};
+    use crate::store::raft::command::{CommandId, RaftAction, RaftCommand};
 
     const LEASE: i64 = 7;
 
-    fn granted() -> Machine {
-        let mut machine = Machine::new(BTreeMap::new());
-        let what = What::Grant { lease: LEASE, ttl: 10_000 };
-        machine.apply(1, &Command { id: Id { client: 1, seq: 1 }, after: 0, what, asker: None });
+    fn granted() -> StateMachine {
+        let mut machine = StateMachine::new(BTreeMap::new());
+        let what = RaftAction::Grant { lease: LEASE, ttl: 10_000 };
+        machine.apply(1, &RaftCommand { id: CommandId { client: 1, seq: 1 }, after: 0, what, asker: None });
         machine
     }
 
@@ -217,7 +217,7 @@ mod tests {
 
     /// What happens to three members.
     #[derive(Debug, Clone)]
-    enum Step {
+    enum LeaseTestStep {
         Wait(u64),
         /// A member that believes to lead renews the lease. Only some of the others hear it.
         Renew {
@@ -233,18 +233,18 @@ mod tests {
         Crash(usize),
     }
 
-    fn any_step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = LeaseTestStep> {
         let heard = any::<[bool; 3]>();
         prop_oneof![
-            3 => (1..6u64).prop_map(Step::Wait),
-            4 => (0..3usize, heard, 0..2u64).prop_map(|(leader, heard, delay)| Step::Renew { leader, heard, delay }),
-            2 => (0..3usize, 1..3usize).prop_map(|(leader, next)| Step::Elect { leader, voter: (leader + next) % 3 }),
-            1 => (0..3usize).prop_map(Step::Crash),
+            3 => (1..6u64).prop_map(LeaseTestStep::Wait),
+            4 => (0..3usize, heard, 0..2u64).prop_map(|(leader, heard, delay)| LeaseTestStep::Renew { leader, heard, delay }),
+            2 => (0..3usize, 1..3usize).prop_map(|(leader, next)| LeaseTestStep::Elect { leader, voter: (leader + next) % 3 }),
+            1 => (0..3usize).prop_map(LeaseTestStep::Crash),
         ]
     }
 
     /// Returns why a leader ended the lease earlier than `ttl` after a confirmed renewal.
-    fn play(steps: &[Step], votes_have_tables: bool) -> Result<(), String> {
+    fn play(steps: &[LeaseTestStep], votes_have_tables: bool) -> Result<(), String> {
         let machine = granted();
         let mut members = [0, 0, 0].map(|start| Renewals::start(at(start)));
         // The term of each member, and the term in which it leads.
@@ -252,12 +252,12 @@ mod tests {
         let (mut now, mut confirmed) = (0, 0);
         for step in steps {
             match *step {
-                Step::Wait(seconds) => now += seconds,
-                Step::Crash(member) => {
+                LeaseTestStep::Wait(seconds) => now += seconds,
+                LeaseTestStep::Crash(member) => {
                     members[member] = Renewals::start(at(now));
                     leads[member] = None;
                 }
-                Step::Elect { leader, voter } => {
+                LeaseTestStep::Elect { leader, voter } => {
                     let term = terms.into_iter().max().unwrap_or_default() + 1;
                     (terms[leader], terms[voter]) = (term, term);
                     (leads[leader], leads[voter]) = (Some(term), None);
@@ -266,7 +266,7 @@ mod tests {
                     }
                     members[leader].lead();
                 }
-                Step::Renew { leader, heard, delay } => {
+                LeaseTestStep::Renew { leader, heard, delay } => {
                     let Some(term) = leads[leader] else { continue };
                     if !members[leader].renew(&[LEASE], at(now)) {
                         continue;
@@ -304,11 +304,11 @@ mod tests {
     #[test]
     fn a_table_that_is_not_read_is_noticed() {
         let steps = [
-            Step::Elect { leader: 0, voter: 1 },
-            Step::Wait(8),
-            Step::Renew { leader: 0, heard: [false, true, false], delay: 0 },
-            Step::Wait(3),
-            Step::Elect { leader: 2, voter: 1 },
+            LeaseTestStep::Elect { leader: 0, voter: 1 },
+            LeaseTestStep::Wait(8),
+            LeaseTestStep::Renew { leader: 0, heard: [false, true, false], delay: 0 },
+            LeaseTestStep::Wait(3),
+            LeaseTestStep::Elect { leader: 2, voter: 1 },
         ];
         assert_eq!(play(&steps, true), Ok(()));
         assert_eq!(play(&steps, false), Err("renewed at 8, ended at 11".to_owned()));

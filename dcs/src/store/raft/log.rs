@@ -20,7 +20,7 @@ use crate::store::raft::log_file::{
     CONDEMNED, COUNT, FILE, LOG, builder, commit, counted, create, open_count, owner_only, place, private,
     put,
 };
-use crate::store::raft::read_log::Stored;
+use crate::store::raft::read_log::StoredLog;
 
 /// Why the log cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(crate) enum LogError {
 
 /// The identity of this member. It is kept as long as its directory exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct MemberIdentity {
     pub member: u64,
     /// ID of the store; 0 if there is none yet.
     pub cluster: u64,
@@ -52,10 +52,10 @@ pub(crate) struct Identity {
 }
 
 /// The Raft log of one member, on disk and in memory.
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     dir: PathBuf,
     db: Database,
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     hard: HardState,
     /// The part of `hard` that is certainly on disk.
     saved: HardState,
@@ -66,13 +66,13 @@ pub(crate) struct Log {
     size: usize,
     commits: u64,
     count: File,
-    _lock: Lock,
+    _lock: LogDirLock,
 }
 
 /// The lock on the directory, held while the log is open.
-struct Lock(File);
+struct LogDirLock(File);
 
-impl Drop for Lock {
+impl Drop for LogDirLock {
     fn drop(&mut self) {
         // Unlock explicitly: a child process may still have the file open, and then closing it here
         // is not enough.
@@ -80,7 +80,7 @@ impl Drop for Lock {
     }
 }
 
-impl Log {
+impl RaftLog {
     /// Opens the log in a directory. If the directory is empty, creates a new log with the ID
     /// `fresh`.
     pub fn open(dir: &Path, fresh: u64) -> Result<Self, LogError> {
@@ -100,12 +100,12 @@ impl Log {
             }
         }
         // The redb library panics on some damage that its checksums do not detect.
-        let reading = std::panic::catch_unwind(AssertUnwindSafe(|| Self::read(dir, &file, Lock(lock))));
+        let reading = std::panic::catch_unwind(AssertUnwindSafe(|| Self::read(dir, &file, LogDirLock(lock))));
         let why = "its pages contradict each other".to_owned();
         reading.unwrap_or_else(|_| Err(LogError::Damaged { dir: dir.to_owned(), why }))
     }
 
-    fn read(dir: &Path, file: &Path, lock: Lock) -> Result<Self, LogError> {
+    fn read(dir: &Path, file: &Path, lock: LogDirLock) -> Result<Self, LogError> {
         let damaged = |why: String| LogError::Damaged { dir: dir.to_owned(), why };
         // Opening and checking also write to the file. An error of a full disk is no damage, and the
         // log must not be moved away.
@@ -127,7 +127,7 @@ impl Log {
         }
         let count = open_count(dir);
         let count = count.map_err(|error| LogError::Directory { dir: dir.to_owned(), error })?;
-        let found = Stored::read(&db).map_err(&damaged)?;
+        let found = StoredLog::read(&db).map_err(&damaged)?;
         let identity = found.identity.ok_or_else(|| damaged("it has no identity".to_owned()))?;
         if let Some(confirmed) = counted(&count).filter(|confirmed| *confirmed > found.commits) {
             let lost = confirmed - found.commits;
@@ -167,7 +167,7 @@ impl Log {
     }
 
     /// Writes the identity of this member.
-    pub fn set_identity(&mut self, identity: Identity) -> Result<(), LogError> {
+    pub fn set_identity(&mut self, identity: MemberIdentity) -> Result<(), LogError> {
         let text = serde_json::to_vec(&identity).unwrap_or_default();
         self.write(|transaction| put(transaction, "identity", &text))?;
         self.identity = identity;
@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// Creates a store: writes identity, first snapshot and vote in one transaction.
-    pub fn found(&mut self, identity: Identity, snapshot: Snapshot) -> Result<(), LogError> {
+    pub fn found(&mut self, identity: MemberIdentity, snapshot: Snapshot) -> Result<(), LogError> {
         let text = serde_json::to_vec(&identity).unwrap_or_default();
         let first = snapshot.get_metadata().index;
         let hard = HardState { term: snapshot.get_metadata().term, vote: 0, commit: first };
@@ -273,8 +273,8 @@ impl Log {
     }
 
     /// Records that this log must not be used any more, and returns the error with the reason. From now
-    /// on [`Log::open`] returns it too.
-    pub fn condemn(&mut self, why: String) -> LogError {
+    /// on [`RaftLog::open`] returns it too.
+    pub fn mark_unusable(&mut self, why: String) -> LogError {
         match self.write(|transaction| put(transaction, CONDEMNED, why.as_bytes())) {
             Ok(()) => LogError::Damaged { dir: self.dir.clone(), why },
             Err(error) => error,
@@ -316,7 +316,7 @@ impl Log {
     }
 }
 
-impl raft::Storage for Log {
+impl raft::Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let conf: ConfState = self.snapshot.get_metadata().get_conf_state().clone();
         Ok(RaftState::new(self.hard.clone(), conf))

@@ -12,7 +12,7 @@ use redb::{Database, TableDefinition, WriteTransaction};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::store::raft::checksum;
-use crate::store::raft::log::{Identity, LogError};
+use crate::store::raft::log::{LogError, MemberIdentity};
 
 pub(crate) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
@@ -56,7 +56,7 @@ pub(crate) fn create(dir: &Path, member: u64) -> Result<(), LogError> {
     let write = |error: redb::DatabaseError| LogError::Write { dir: dir.to_owned(), why: error.to_string() };
     let db = builder().create(dir.join(NEW)).map_err(write)?;
     owner_only(&dir.join(NEW)).map_err(directory)?;
-    let identity = Identity { member, cluster: 0, founders: BTreeMap::new() };
+    let identity = MemberIdentity { member, cluster: 0, founders: BTreeMap::new() };
     let text = serde_json::to_vec(&identity).unwrap_or_default();
     commit(dir, &db, |transaction| {
         transaction.open_table(LOG)?;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use crate::Moment;
-use crate::store::raft::change::{MemberAct, MemberChange};
-use crate::store::raft::command::{Command, Id, What};
-use crate::store::raft::node::{Drive, DriveError, Turned};
+use crate::store::raft::command::{CommandId, RaftAction, RaftCommand};
+use crate::store::raft::member_change::{MemberAction, MemberChange};
+use crate::store::raft::node::{CommandRefusal, RaftNode, RaftNodeError};
 
 /// How many entries a learner may be behind when it becomes a voter.
 const BEHIND: u64 = 16;
@@ -24,14 +24,14 @@ const FORGET: Duration = Duration::from_secs(60);
 pub(crate) const REMOVED: &str = "this member was removed from the embedded store; to let it come back, stop it, move its data_dir \
                                   away, run matriarchctl store add with its address, and start it";
 
-impl Drive {
+impl RaftNode {
     /// True if this member was removed from the store.
     pub fn is_removed(&self) -> bool {
-        self.machine.removed.contains(&self.wire.member)
+        self.machine.removed.contains(&self.transport.member)
     }
 
     /// Runs at every tick of the leader: proposes the next necessary membership change.
-    pub fn tend(&mut self, now: Moment) -> Result<(), DriveError> {
+    pub fn tend(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         self.tell_missed(now);
         if self.raw.raft.has_pending_conf() {
             return Ok(());
@@ -55,7 +55,7 @@ impl Drive {
                 _ => self.command(what),
             };
             self.wanted = Some(command.clone());
-            if let Some(Turned(Some(why))) = self.propose(&command)? {
+            if let Some(CommandRefusal(Some(why))) = self.propose(&command)? {
                 let text = format!("the embedded store's members stay as they are: {why}");
                 if let Some(line) = self.remarks.news(&text, now) {
                     tracing::warn!("{line}");
@@ -70,7 +70,7 @@ impl Drive {
     fn tell_missed(&mut self, now: Moment) {
         let missed = |id: &&u64| self.silence(**id, now) >= MISSED;
         let missed: Vec<String> = self.conf.voters.iter().filter(missed).map(|id| self.called(*id)).collect();
-        self.wire.set_missed(missed.len());
+        self.transport.set_missed(missed.len());
         for member in missed {
             let voters = self.conf.voters.len();
             let text = format!(
@@ -95,19 +95,21 @@ impl Drive {
 
     /// Returns the membership change of a command before it is applied. `None` if it was already
     /// applied.
-    pub fn member_change(&self, command: &Command) -> Option<MemberChange> {
+    pub fn member_change(&self, command: &RaftCommand) -> Option<MemberChange> {
         let (act, member) = match &command.what {
-            What::Admit { address } => (MemberAct::Admitted, address.clone()),
-            What::Learn { address, .. } => (MemberAct::Joined, address.clone()),
-            What::Promote { member } => (MemberAct::Votes, self.called(*member)),
-            What::Expel { member, .. } => (MemberAct::Removed, self.called(self.machine.member(member)?)),
-            What::Commit(_)
-            | What::Grant { .. }
-            | What::Touch { .. }
-            | What::Revoke { .. }
-            | What::RenewInMemory
-            | What::Name { .. }
-            | What::Move { .. } => {
+            RaftAction::Admit { address } => (MemberAction::Admitted, address.clone()),
+            RaftAction::Learn { address, .. } => (MemberAction::Joined, address.clone()),
+            RaftAction::Promote { member } => (MemberAction::Votes, self.called(*member)),
+            RaftAction::Expel { member, .. } => {
+                (MemberAction::Removed, self.called(self.machine.member(member)?))
+            }
+            RaftAction::Commit(_)
+            | RaftAction::Grant { .. }
+            | RaftAction::Touch { .. }
+            | RaftAction::Revoke { .. }
+            | RaftAction::RenewInMemory
+            | RaftAction::Name { .. }
+            | RaftAction::Move { .. } => {
                 return None;
             }
         };
@@ -117,32 +119,32 @@ impl Drive {
 
     /// Proposes to record the new address of this member if it is the only one. Otherwise members that
     /// are added later could not reach it.
-    fn moving(&self) -> Option<What> {
-        let (member, address) = (self.wire.member, &self.wire.address);
+    fn moving(&self) -> Option<RaftAction> {
+        let (member, address) = (self.transport.member, &self.transport.address);
         let is_old = self.machine.members.len() == 1 && self.machine.members.get(&member)? != address;
-        is_old.then(|| What::Move { member, address: address.clone() })
+        is_old.then(|| RaftAction::Move { member, address: address.clone() })
     }
 
     /// Proposes to record a member's new name.
-    fn naming(&self) -> Option<What> {
+    fn naming(&self) -> Option<RaftAction> {
         let known = &self.machine;
-        let told = self.wire.names().into_iter();
+        let told = self.transport.names().into_iter();
         let mut new =
             told.filter(|(id, name)| known.members.contains_key(id) && known.names.get(id) != Some(name));
-        new.next().map(|(member, name)| What::Name { member, name })
+        new.next().map(|(member, name)| RaftAction::Name { member, name })
     }
 
     /// Proposes to keep renewals in memory, once no member has an older version.
-    fn renewing(&self) -> Option<What> {
-        let can = |id: &u64| *id == self.wire.member || self.wire.renews_in_memory(*id);
+    fn renewing(&self) -> Option<RaftAction> {
+        let can = |id: &u64| *id == self.transport.member || self.transport.renews_in_memory(*id);
         let is_new = !self.machine.renews_in_memory && self.machine.members.keys().all(can);
-        is_new.then_some(What::RenewInMemory)
+        is_new.then_some(RaftAction::RenewInMemory)
     }
 
     /// Makes a learner a voter when it has the log. First removes its old entry: the member at the
     /// same address that lost its disk, or an unreachable one with the same name. Both never vote
     /// at the same time.
-    fn promotion(&mut self, now: Moment) -> Option<What> {
+    fn promotion(&mut self, now: Moment) -> Option<RaftAction> {
         let committed = self.raw.raft.raft_log.committed;
         let is_level = |id: &u64| {
             let progress = self.raw.raft.prs().get(*id);
@@ -162,12 +164,12 @@ impl Drive {
         match former.or(moved) {
             // Wait a moment, because the old member may come back.
             Some(id) if former.is_none() && self.silence(id, now) < REPLACED => None,
-            Some(id) => Some(What::Expel { member: id.to_string(), force: false }),
-            None => Some(What::Promote { member: learner }),
+            Some(id) => Some(RaftAction::Expel { member: id.to_string(), force: false }),
+            None => Some(RaftAction::Promote { member: learner }),
         }
     }
 
-    fn admission(&mut self) -> Option<What> {
+    fn admission(&mut self) -> Option<RaftAction> {
         let (member, address) = self.joins.pop_first()?;
         let is_member = self.machine.members.contains_key(&member);
         let may = self.machine.admitted.contains(&address)
@@ -178,17 +180,17 @@ impl Drive {
         if is_member || !may || alive || self.machine.removed.contains(&member) {
             return None;
         }
-        Some(What::Learn { member, address })
+        Some(RaftAction::Learn { member, address })
     }
 
     /// Proposes a membership change to Raft.
-    pub fn propose_change(&mut self, command: &Command) -> Result<Option<Turned>, DriveError> {
+    pub fn propose_change(&mut self, command: &RaftCommand) -> Result<Option<CommandRefusal>, RaftNodeError> {
         let (kind, member) = match &command.what {
-            What::Learn { member, .. } => (ConfChangeType::AddLearnerNode, *member),
-            What::Promote { member } => (ConfChangeType::AddNode, *member),
-            What::Expel { member, force } => {
+            RaftAction::Learn { member, .. } => (ConfChangeType::AddLearnerNode, *member),
+            RaftAction::Promote { member } => (ConfChangeType::AddNode, *member),
+            RaftAction::Expel { member, force } => {
                 let Some(id) = self.meant(member) else {
-                    return Ok(Some(Turned(Some(format!(
+                    return Ok(Some(CommandRefusal(Some(format!(
                         "no member of the embedded store is called {member}"
                     )))));
                 };
@@ -197,10 +199,10 @@ impl Drive {
                 }
                 (ConfChangeType::RemoveNode, id)
             }
-            _ => return Ok(Some(Turned(None))),
+            _ => return Ok(Some(CommandRefusal(None))),
         };
         if !self.serves() || self.raw.raft.has_pending_conf() {
-            return Ok(Some(Turned(None)));
+            return Ok(Some(CommandRefusal(None)));
         }
         let mut single = ConfChangeSingle::default();
         single.set_change_type(kind);
@@ -209,13 +211,15 @@ impl Drive {
         change.mut_changes().push(single);
         // Name the ID, so that every member removes the same one.
         let what = match &command.what {
-            What::Expel { force, .. } => What::Expel { member: member.to_string(), force: *force },
+            RaftAction::Expel { force, .. } => {
+                RaftAction::Expel { member: member.to_string(), force: *force }
+            }
             other => other.clone(),
         };
-        let context = serde_json::to_vec(&Command { what, ..command.clone() }).unwrap_or_default();
+        let context = serde_json::to_vec(&RaftCommand { what, ..command.clone() }).unwrap_or_default();
         match self.raw.propose_conf_change(context, change) {
             Ok(()) => Ok(None),
-            Err(raft::Error::ProposalDropped) => Ok(Some(Turned(None))),
+            Err(raft::Error::ProposalDropped) => Ok(Some(CommandRefusal(None))),
             Err(error) => Err(error.into()),
         }
     }
@@ -230,7 +234,7 @@ impl Drive {
     }
 
     /// Returns why a member cannot be removed now, or not at all.
-    fn keep(&mut self, asked: Id, leaving: u64, force: bool) -> Option<Turned> {
+    fn keep(&mut self, asked: CommandId, leaving: u64, force: bool) -> Option<CommandRefusal> {
         let now = Moment::now();
         if !self.conf.voters.contains(&leaving) {
             return None;
@@ -240,29 +244,29 @@ impl Drive {
         self.leaving.retain(|_, since| now.since(*since) < FORGET);
         let since = *self.leaving.entry(asked).or_insert(now);
         if now.since(since) < self.election() && !force {
-            return Some(Turned(None));
+            return Some(CommandRefusal(None));
         }
         let rest: Vec<u64> = self.conf.voters.iter().copied().filter(|id| *id != leaving).collect();
         if rest.is_empty() {
-            return Some(Turned(Some("it is the last voter of the embedded store".to_owned())));
+            return Some(CommandRefusal(Some("it is the last voter of the embedded store".to_owned())));
         }
         let there: Vec<u64> = rest.iter().copied().filter(|id| self.is_heard_since(*id, since)).collect();
         let needed = rest.len() / 2 + 1;
         if there.len() < needed && !force {
-            return Some(Turned(Some(format!(
+            return Some(CommandRefusal(Some(format!(
                 "without it the embedded store would have {} voters, of which {needed} are needed and only {} can be reached; start the \
                  others first, or force it",
                 rest.len(),
                 there.len()
             ))));
         }
-        if leaving != self.wire.member {
+        if leaving != self.transport.member {
             return None;
         }
         // The leader cannot remove itself. It transfers the leadership, and the new leader removes
         // it.
         self.transfer_leader_to(there);
-        Some(Turned(None))
+        Some(CommandRefusal(None))
     }
 
     /// If this member is the Raft leader, transfers the leadership to a reachable voter. Otherwise
@@ -272,7 +276,7 @@ impl Drive {
             return;
         }
         let now = Moment::now();
-        let others = self.conf.voters.iter().copied().filter(|id| *id != self.wire.member);
+        let others = self.conf.voters.iter().copied().filter(|id| *id != self.transport.member);
         let there = others.filter(|id| self.is_heard(*id, now)).collect();
         self.transfer_leader_to(there);
     }

@@ -10,17 +10,17 @@ use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use tokio::sync::mpsc;
 
 use crate::store::StoreError;
-use crate::store::raft::command::{Command, Id, What};
-use crate::store::raft::frame::Word;
+use crate::store::raft::command::{CommandId, RaftAction, RaftCommand};
+use crate::store::raft::frame::ControlMessage;
 use crate::store::raft::lease::Renewals;
-use crate::store::raft::log::{Log, LogError};
+use crate::store::raft::log::{LogError, RaftLog};
 use crate::store::raft::logger;
 use crate::store::raft::members::REMOVED;
-use crate::store::raft::pending::{Answer, Pending, Reading, Waiting, renewed_by};
-use crate::store::raft::request::{Reply, Request};
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::pending::{PendingRead, PendingRequests, PendingWrite, ReplySender, renewed_by};
+use crate::store::raft::request::{RaftReply, RaftRequest};
+use crate::store::raft::state_machine::StateMachine;
 use crate::store::raft::ticks::{Ticks, Timing};
-use crate::store::raft::transport::{Input, Wire};
+use crate::store::raft::transport::{RaftInput, Transport};
 use crate::{LogLimit, Moment};
 
 /// Maximum number of inputs that are written to disk together.
@@ -32,7 +32,7 @@ const MOST: usize = 4096;
 
 /// Why the Raft node ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DriveError {
+pub(crate) enum RaftNodeError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error("the embedded store's consensus failed: {0}")]
@@ -47,26 +47,26 @@ pub(crate) enum DriveError {
 }
 
 /// The state of the Raft node.
-pub(crate) struct Drive {
-    pub wire: Arc<Wire>,
-    pub raw: RawNode<Log>,
-    pub machine: Machine,
+pub(crate) struct RaftNode {
+    pub transport: Arc<Transport>,
+    pub raw: RawNode<RaftLog>,
+    pub machine: StateMachine,
     pub applied: u64,
     pub conf: ConfState,
     /// True if a snapshot is needed, even if the log is short.
     pub reformed: bool,
     pub renewals: Renewals,
-    pub pending: Pending,
+    pub pending: PendingRequests,
     /// Members that ask to join.
     pub joins: BTreeMap<u64, String>,
     /// When each member was last heard.
     pub heard: BTreeMap<u64, Moment>,
     /// When each request to remove a member arrived.
-    pub leaving: BTreeMap<Id, Moment>,
+    pub leaving: BTreeMap<CommandId, Moment>,
     /// The learner that can become a voter, and since when.
     pub promoting: BTreeMap<u64, Moment>,
     /// The membership change that the leader wants to make itself.
-    pub wanted: Option<Command>,
+    pub wanted: Option<RaftCommand>,
     pub timing: Timing,
     pub ticks: Ticks,
     /// A random number for this start, so that old messages cannot be mistaken for new ones.
@@ -84,13 +84,13 @@ pub(crate) struct Drive {
     pub remarks: LogLimit,
 }
 
-impl Drive {
+impl RaftNode {
     /// Starts with the content of a log.
-    pub fn new(wire: Arc<Wire>, log: Log, timing: Timing) -> Result<Self, DriveError> {
+    pub fn new(transport: Arc<Transport>, log: RaftLog, timing: Timing) -> Result<Self, RaftNodeError> {
         let meta = log.snapshot().get_metadata().clone();
         let machine = match meta.index {
-            0 => Machine::new(BTreeMap::new()),
-            index => Machine::decode(&log.snapshot().data).ok_or(DriveError::Unreadable(index))?,
+            0 => StateMachine::new(BTreeMap::new()),
+            index => StateMachine::decode(&log.snapshot().data).ok_or(RaftNodeError::Unreadable(index))?,
         };
         let config = raft::Config {
             id: log.identity.member,
@@ -110,12 +110,12 @@ impl Drive {
         let raw = RawNode::new(&config, log, &logger::logger())?;
         let now = Moment::now();
         let mut drive = Self {
-            start: super::random().ok_or(DriveError::Random)?,
+            start: super::random().ok_or(RaftNodeError::Random)?,
             conf: meta.get_conf_state().clone(),
-            renewals: Renewals::start(Moment::unslewed()),
+            renewals: Renewals::start(Moment::monotonic_raw()),
             applied: meta.index,
             reformed: false,
-            pending: Pending::default(),
+            pending: PendingRequests::default(),
             joins: BTreeMap::new(),
             heard: BTreeMap::new(),
             leaving: BTreeMap::new(),
@@ -128,22 +128,25 @@ impl Drive {
             said: None,
             leads_since: now,
             remarks: LogLimit::default(),
-            wire,
+            transport,
             raw,
             machine,
             timing,
         };
-        drive.wire.ring.restart(drive.machine.revision);
-        drive.tell_members();
+        drive.transport.ring.restart(drive.machine.revision);
+        drive.publish_members();
         // The only voter needs no election timeout.
-        if drive.conf.voters == [drive.wire.member] {
+        if drive.conf.voters == [drive.transport.member] {
             drive.raw.campaign()?;
         }
         Ok(drive)
     }
 
     /// Runs until an error occurs. To stop it, drop this future.
-    pub async fn run(mut self: Box<Self>, inputs: &mut mpsc::Receiver<Input>) -> Result<(), DriveError> {
+    pub async fn run(
+        mut self: Box<Self>,
+        inputs: &mut mpsc::Receiver<RaftInput>,
+    ) -> Result<(), RaftNodeError> {
         loop {
             let rest = self.rest(Moment::now());
             let mut next = match tokio::time::timeout(rest, inputs.recv()).await {
@@ -181,8 +184,8 @@ impl Drive {
     }
 
     /// Runs the next step on a thread that may wait for the disk.
-    async fn settle_on_disk(mut self: Box<Self>) -> Result<Box<Self>, DriveError> {
-        let step = tokio::task::spawn_blocking(move || -> Result<Box<Self>, DriveError> {
+    async fn settle_on_disk(mut self: Box<Self>) -> Result<Box<Self>, RaftNodeError> {
+        let step = tokio::task::spawn_blocking(move || -> Result<Box<Self>, RaftNodeError> {
             if self.raw.has_ready() {
                 self.settle()?;
             }
@@ -193,40 +196,40 @@ impl Drive {
         step.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    fn take(&mut self, input: Input) -> Result<(), DriveError> {
+    fn take(&mut self, input: RaftInput) -> Result<(), RaftNodeError> {
         match input {
-            Input::Message(message) => return self.hear(*message),
-            Input::Request { request, asker, end, reply } => self.request(request, asker, end, reply),
-            Input::Forwarded { from, command } => {
+            RaftInput::Message(message) => return self.hear(*message),
+            RaftInput::Request { request, asker, end, reply } => self.request(request, asker, end, reply),
+            RaftInput::Forwarded { from, command } => {
                 let id = command.id;
                 if let Some(refused) = self.propose(&command)? {
-                    self.wire.say(from, Word::Turned { id, refused: refused.0 });
+                    self.transport.say(from, ControlMessage::Turned { id, refused: refused.0 });
                 }
             }
-            Input::Turned { id, refused: Some(why) } => self.pending.refuse(id, why),
-            Input::Turned { id, refused: None } => {
-                self.pending.put_off(id, Moment::now(), self.timing.tick);
+            RaftInput::Turned { id, refused: Some(why) } => self.pending.refuse(id, why),
+            RaftInput::Turned { id, refused: None } => {
+                self.pending.postpone(id, Moment::now(), self.timing.tick);
             }
-            Input::Join { member, address } => {
+            RaftInput::Join { member, address } => {
                 if self.leads() {
                     self.joins.insert(member, address);
                 } else {
-                    self.wire.say(self.raw.raft.leader_id, Word::Join { member, address });
+                    self.transport.say(self.raw.raft.leader_id, ControlMessage::Join { member, address });
                 }
             }
-            Input::TransferLeadership => self.transfer_leadership(),
-            Input::Unreachable(member) => self.raw.report_unreachable(member),
-            Input::Sent { to, whole } => {
+            RaftInput::TransferLeadership => self.transfer_leadership(),
+            RaftInput::Unreachable(member) => self.raw.report_unreachable(member),
+            RaftInput::Sent { to, whole } => {
                 let status = if whole { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raw.report_snapshot(to, status);
             }
-            Input::Formed { .. } => {}
+            RaftInput::Formed { .. } => {}
         }
         Ok(())
     }
 
     /// Processes a Raft message of another member.
-    fn hear(&mut self, message: Message) -> Result<(), DriveError> {
+    fn hear(&mut self, message: Message) -> Result<(), RaftNodeError> {
         let now = Moment::now();
         self.heard.insert(message.from, now);
         let is_leaders = matches!(
@@ -245,10 +248,10 @@ impl Drive {
                  snapshot of the host",
                 message.commit
             );
-            return Err(self.raw.mut_store().condemn(why).into());
+            return Err(self.raw.mut_store().mark_unusable(why).into());
         }
         if message.term >= self.raw.raft.term {
-            self.renewals.learn(&message, Moment::unslewed);
+            self.renewals.learn(&message, Moment::monotonic_raw);
         }
         if message.get_msg_type() == MessageType::MsgReadIndex
             && !message.entries.first().is_some_and(|question| self.renew(&question.data))
@@ -265,36 +268,39 @@ impl Drive {
     }
 
     /// Processes a client's request.
-    pub fn request(&mut self, request: Request, asker: Option<String>, end: Moment, reply: Answer) {
+    pub fn request(&mut self, request: RaftRequest, asker: Option<String>, end: Moment, reply: ReplySender) {
         if self.is_removed() {
             let _ = reply.send(Err(StoreError::Unreachable(REMOVED.to_owned())));
             return;
         }
         let what = match request {
-            Request::Run(What::Commit(txn)) if txn.then.is_empty() => {
-                return self.pending.read(Reading { request: Request::Look(txn), reply, end });
+            RaftRequest::Run(RaftAction::Commit(txn)) if txn.then.is_empty() => {
+                return self.pending.read(PendingRead { request: RaftRequest::Look(txn), reply, end });
             }
-            Request::Run(What::Touch { .. }) if self.machine.renews_in_memory => {
-                return self.pending.read(Reading { request, reply, end });
+            RaftRequest::Run(RaftAction::Touch { .. }) if self.machine.renews_in_memory => {
+                return self.pending.read(PendingRead { request, reply, end });
             }
-            Request::Run(what) => what,
-            Request::Load { .. } | Request::Look(_) | Request::Lease { .. } | Request::Length => {
-                return self.pending.read(Reading { request, reply, end });
+            RaftRequest::Run(what) => what,
+            RaftRequest::Load { .. }
+            | RaftRequest::Look(_)
+            | RaftRequest::Lease { .. }
+            | RaftRequest::Length => {
+                return self.pending.read(PendingRead { request, reply, end });
             }
-            Request::Members => {
+            RaftRequest::Members => {
                 // A member that is still joining does not know the others. The client must ask
                 // another one.
                 let nobody = || StoreError::Unreachable("this member does not know the store yet".to_owned());
                 let members = Some(self.members()).filter(|members| !members.is_empty());
-                let _ = reply.send(members.map(Reply::Members).ok_or_else(nobody));
+                let _ = reply.send(members.map(RaftReply::Members).ok_or_else(nobody));
                 return;
             }
-            Request::Introduce | Request::Watch { .. } => {
+            RaftRequest::Introduce | RaftRequest::Watch { .. } => {
                 let _ = reply.send(Err(StoreError::Refused("this is no request for the log".to_owned())));
                 return;
             }
         };
-        let command = Command { asker, ..self.command(what) };
+        let command = RaftCommand { asker, ..self.command(what) };
         let size = serde_json::to_vec(&command).map_or(usize::MAX, |bytes| bytes.len());
         if size > LONGEST {
             let why = format!("it has {size} bytes, and the embedded store takes {LONGEST} at once");
@@ -302,19 +308,19 @@ impl Drive {
         } else if self.pending.len() >= MOST {
             let _ = reply.send(Err(StoreError::Unreachable(format!("{MOST} requests wait already"))));
         } else {
-            let waiting = Waiting { command: command.clone(), reply, end, asked: None, proposals: 0 };
+            let waiting = PendingWrite { command: command.clone(), reply, end, asked: None, proposals: 0 };
             self.pending.commands.insert(command.id, waiting);
         }
     }
 
-    pub fn command(&mut self, what: What) -> Command {
+    pub fn command(&mut self, what: RaftAction) -> RaftCommand {
         self.seq += 1;
-        let id = Id { client: self.start, seq: self.seq };
-        Command { id, after: self.raw.raft.raft_log.committed, what, asker: None }
+        let id = CommandId { client: self.start, seq: self.seq };
+        RaftCommand { id, after: self.raw.raft.raft_log.committed, what, asker: None }
     }
 
     /// Proposes the waiting commands, or sends them to the leader.
-    fn propose_due(&mut self, now: Moment) -> Result<(), DriveError> {
+    fn propose_due(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         let leader = self.raw.raft.leader_id;
         if leader == raft::INVALID_ID {
             return Ok(());
@@ -322,8 +328,8 @@ impl Drive {
         for id in self.pending.due(now) {
             let Some(waiting) = self.pending.commands.get_mut(&id) else { continue };
             let command = waiting.command.clone();
-            if leader != self.wire.member {
-                if self.wire.say(leader, Word::Propose(command)) {
+            if leader != self.transport.member {
+                if self.transport.say(leader, ControlMessage::Propose(command)) {
                     waiting.proposals += 1;
                     waiting.asked = Some(now);
                 }
@@ -336,17 +342,17 @@ impl Drive {
                         waiting.proposals += 1;
                     }
                 }
-                Some(Turned(Some(why))) => self.pending.refuse(id, why),
-                Some(Turned(None)) => self.pending.put_off(id, now, self.timing.tick),
+                Some(CommandRefusal(Some(why))) => self.pending.refuse(id, why),
+                Some(CommandRefusal(None)) => self.pending.postpone(id, now, self.timing.tick),
             }
         }
         Ok(())
     }
 
     /// Proposes a command if this member is the leader. Otherwise returns why it was not proposed.
-    pub fn propose(&mut self, command: &Command) -> Result<Option<Turned>, DriveError> {
+    pub fn propose(&mut self, command: &RaftCommand) -> Result<Option<CommandRefusal>, RaftNodeError> {
         if !self.leads() {
-            return Ok(Some(Turned(None)));
+            return Ok(Some(CommandRefusal(None)));
         }
         if self.machine.outcome(command).is_some() {
             return Ok(None);
@@ -357,7 +363,7 @@ impl Drive {
         let bytes = serde_json::to_vec(command).unwrap_or_default();
         match self.raw.propose(Vec::new(), bytes) {
             Ok(()) => Ok(None),
-            Err(raft::Error::ProposalDropped) => Ok(Some(Turned(None))),
+            Err(raft::Error::ProposalDropped) => Ok(Some(CommandRefusal(None))),
             Err(error) => Err(error.into()),
         }
     }
@@ -383,19 +389,19 @@ impl Drive {
             let name = self.machine.members.get(&leader).map_or("a member not yet known", String::as_str);
             tracing::info!("{name} leads the embedded store in term {term}");
         }
-        if leader == self.wire.member && serves && (term, true) != (self.seen.0, self.seen.2) {
+        if leader == self.transport.member && serves && (term, true) != (self.seen.0, self.seen.2) {
             self.renewals.lead();
             self.heard.values_mut().for_each(|heard| *heard = now);
             self.leads_since = now;
         }
         self.seen = seen;
         self.pending.turn();
-        self.tell_presence(now);
+        self.publish_presence(now);
     }
 
     /// Asks the leader which entries are committed, for all waiting reads and renewals.
     fn ask_leader(&mut self, now: Moment) {
-        let Some(question) = self.pending.question(self.wire.member, self.start, now) else { return };
+        let Some(question) = self.pending.question(self.transport.member, self.start, now) else { return };
         if !self.leads() || self.renew(&question) {
             self.raw.read_index(question);
         }
@@ -406,19 +412,19 @@ impl Drive {
     fn renew(&mut self, question: &[u8]) -> bool {
         let mut leases = renewed_by(question);
         leases.retain(|lease| self.machine.lease(*lease).is_some());
-        self.serves() && self.renewals.renew(&leases, Moment::unslewed())
+        self.serves() && self.renewals.renew(&leases, Moment::monotonic_raw())
     }
 
     fn answer_reads(&mut self) {
-        for Reading { request, reply, .. } in self.pending.ready(self.applied) {
+        for PendingRead { request, reply, .. } in self.pending.ready(self.applied) {
             let _ = reply.send(match request {
-                Request::Load { prefix } => Ok(Reply::Loaded(self.machine.load(&prefix))),
-                Request::Look(txn) => Ok(Reply::Committed(self.machine.look(&txn))),
-                Request::Run(What::Touch { lease }) => {
-                    self.machine.lease(lease).map(|_| Reply::Done).ok_or(StoreError::LeaseGone)
+                RaftRequest::Load { prefix } => Ok(RaftReply::Loaded(self.machine.load(&prefix))),
+                RaftRequest::Look(txn) => Ok(RaftReply::Committed(self.machine.look(&txn))),
+                RaftRequest::Run(RaftAction::Touch { lease }) => {
+                    self.machine.lease(lease).map(|_| RaftReply::Done).ok_or(StoreError::LeaseGone)
                 }
-                Request::Lease { lease } => Ok(Reply::Lease(self.machine.lease(lease))),
-                Request::Length => Ok(Reply::Length(self.applied)),
+                RaftRequest::Lease { lease } => Ok(RaftReply::Lease(self.machine.lease(lease))),
+                RaftRequest::Length => Ok(RaftReply::Length(self.applied)),
                 _ => Err(StoreError::Refused("this is no read".to_owned())),
             });
         }
@@ -426,4 +432,4 @@ impl Drive {
 }
 
 /// The reason why a command was refused. `None`: it was not proposed now, but can be tried again.
-pub(crate) struct Turned(pub Option<String>);
+pub(crate) struct CommandRefusal(pub Option<String>);

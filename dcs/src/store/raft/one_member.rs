@@ -9,33 +9,33 @@ use config::Address;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use tokio::sync::mpsc;
 
-use crate::store::raft::log::{Identity, Log, LogError};
-use crate::store::raft::node::{Drive, DriveError};
+use crate::store::raft::log::{LogError, MemberIdentity, RaftLog};
+use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::request::Introduction;
 use crate::store::raft::request_access::settings;
 use crate::store::raft::security::Security;
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::state_machine::StateMachine;
 use crate::store::raft::ticks::Timing;
-use crate::store::raft::transport::{Input, Wire};
+use crate::store::raft::transport::{RaftInput, Transport};
 
 /// Prepares member 7 of a store. Members that are no voters are learners.
-fn member(dir: &Path, members: BTreeMap<u64, String>, voters: Vec<u64>) -> Drive {
+fn member(dir: &Path, members: BTreeMap<u64, String>, voters: Vec<u64>) -> RaftNode {
     let learners: Vec<u64> = members.keys().copied().filter(|id| !voters.contains(id)).collect();
-    let data = Machine::new(members).encode();
+    let data = StateMachine::new(members).encode();
     let mut snapshot = Snapshot { data, ..Snapshot::default() };
     let meta = snapshot.mut_metadata();
     (meta.index, meta.term) = (1, 1);
     meta.set_conf_state(ConfState::from((voters, learners)));
-    let mut log = Log::open(dir, 7).unwrap();
-    log.found(Identity { member: 7, cluster: 9, founders: BTreeMap::new() }, snapshot).unwrap();
+    let mut log = RaftLog::open(dir, 7).unwrap();
+    log.found(MemberIdentity { member: 7, cluster: 9, founders: BTreeMap::new() }, snapshot).unwrap();
     let address = Address { host: "127.0.0.1".to_owned(), port: 1 };
     let security = Security::new(&settings(&address, "unused".into(), None)).unwrap();
     let (founders, list, known) = (BTreeMap::new(), Vec::new(), Vec::new());
     let us = Introduction { member: 7, cluster: 9, founders, list, known };
     let queues = (mpsc::channel(1).0, mpsc::channel(1).0);
-    let wire = Wire::new((7, String::new(), address.to_string()), security, queues, us);
+    let transport = Transport::new((7, String::new(), address.to_string()), security, queues, us);
     let timing = Timing { tick: Duration::from_millis(75), election: (4, 8), heartbeat: 2 };
-    Drive::new(Arc::new(wire), log, timing).unwrap()
+    RaftNode::new(Arc::new(transport), log, timing).unwrap()
 }
 
 /// A member that lost its disk has the same address as its old ID. A removal by address removes the
@@ -60,9 +60,9 @@ async fn a_member_with_an_old_copy_of_its_log_takes_no_part() {
     let kind = MessageType::MsgHeartbeat as i32;
     let heartbeat = Message { msg_type: kind, from: 8, to: 7, term: 2, commit: 5, ..Message::default() };
     let (inputs, mut taken) = mpsc::channel(1);
-    inputs.send(Input::Message(Box::new(heartbeat))).await.unwrap();
+    inputs.send(RaftInput::Message(Box::new(heartbeat))).await.unwrap();
     let ended = Box::new(member).run(&mut taken).await;
-    assert!(matches!(ended, Err(DriveError::Log(LogError::Damaged { .. }))), "{ended:?}");
-    let Err(refused) = Log::open(dir.path(), 10) else { panic!("it starts again") };
+    assert!(matches!(ended, Err(RaftNodeError::Log(LogError::Damaged { .. }))), "{ended:?}");
+    let Err(refused) = RaftLog::open(dir.path(), 10) else { panic!("it starts again") };
     assert!(refused.to_string().contains("it is an old copy"), "{refused}");
 }

@@ -9,18 +9,18 @@ use raft::eraftpb::MessageType;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::store::raft::connection::{Link, LinkError};
-use crate::store::raft::frame::{Frame, FrameError, Word};
-use crate::store::raft::transport::{Input, Wire};
-use crate::store::retry::Pauses;
+use crate::store::raft::connection::{LinkError, RaftConnection};
+use crate::store::raft::frame::{ControlMessage, Frame, FrameError};
+use crate::store::raft::transport::{RaftInput, Transport};
+use crate::store::retry::RetryDelays;
 use crate::{LogLimit, Moment};
 
 /// Interval of pings on a connection without other messages.
 const PING: Duration = Duration::from_secs(2);
 
 /// Keeps the connections up to date when members join or leave.
-pub(crate) async fn keep_all(wire: Arc<Wire>) {
-    let mut wanted = wire.others.subscribe();
+pub(crate) async fn keep_all(transport: Arc<Transport>) {
+    let mut wanted = transport.others.subscribe();
     let mut kept: BTreeMap<u64, (String, AbortHandle)> = BTreeMap::new();
     let mut tasks = JoinSet::new();
     loop {
@@ -29,14 +29,14 @@ pub(crate) async fn keep_all(wire: Arc<Wire>) {
             let stays = others.get(member) == Some(address);
             if !stays {
                 task.abort();
-                wire.close(*member);
+                transport.close(*member);
             }
             stays
         });
         for (member, address) in others {
             kept.entry(member).or_insert_with(|| {
-                let frames = wire.open(member, &address);
-                let peer = Peer { wire: Arc::clone(&wire), member, address: address.clone() };
+                let frames = transport.open(member, &address);
+                let peer = RaftPeer { transport: Arc::clone(&transport), member, address: address.clone() };
                 (address, tasks.spawn(peer.keep(frames)))
             });
         }
@@ -47,15 +47,15 @@ pub(crate) async fn keep_all(wire: Arc<Wire>) {
     }
 }
 
-struct Peer {
-    wire: Arc<Wire>,
+struct RaftPeer {
+    transport: Arc<Transport>,
     member: u64,
     address: String,
 }
 
-impl Peer {
+impl RaftPeer {
     async fn keep(self, mut frames: mpsc::Receiver<Frame>) {
-        let mut pauses = Pauses::new(Duration::from_millis(20), Duration::from_millis(300));
+        let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(300));
         let (mut said, mut lost) = (LogLimit::default(), false);
         loop {
             let why = match self.connect().await {
@@ -67,7 +67,7 @@ impl Peer {
                     {
                         tracing::info!("{line}");
                     }
-                    self.wire.set_fault(self.member, None);
+                    self.transport.set_fault(self.member, None);
                     let ended = self.pump(link, &mut frames).await;
                     // Reset the pauses only after a connection that worked for a while. Otherwise a
                     // member that closes every connection would cause a fast loop.
@@ -89,17 +89,17 @@ impl Peer {
             if let Some(line) = said.news(&text, Moment::now()) {
                 tracing::warn!("{line}");
             }
-            self.wire.set_fault(self.member, Some(why));
+            self.transport.set_fault(self.member, Some(why));
             self.drop_waiting(&mut frames);
             tokio::time::sleep(pauses.next()).await;
         }
     }
 
-    async fn connect(&self) -> Result<Link, LinkError> {
-        if self.wire.is_cut(&self.address) {
+    async fn connect(&self) -> Result<RaftConnection, LinkError> {
+        if self.transport.is_cut(&self.address) {
             return Err(LinkError::Refused("cut off by a test".to_owned()));
         }
-        let link = self.wire.security().connect(&self.address, self.wire.hello()?).await?;
+        let link = self.transport.security().connect(&self.address, self.transport.hello()?).await?;
         if link.them.member != self.member {
             let found = link.them.member;
             return Err(LinkError::Refused(format!(
@@ -112,13 +112,13 @@ impl Peer {
 
     /// Sends messages until the connection breaks, and returns the reason. Returns `Ok` if the
     /// member was removed.
-    async fn pump(&self, link: Link, frames: &mut mpsc::Receiver<Frame>) -> Result<(), String> {
-        let Link { mut receiver, mut sender, .. } = link;
+    async fn pump(&self, link: RaftConnection, frames: &mut mpsc::Receiver<Frame>) -> Result<(), String> {
+        let RaftConnection { mut receiver, mut sender, .. } = link;
         // On this connection, the other side only sends the reason why it closes it.
         let hearing = async move {
             loop {
                 match receiver.read().await {
-                    Ok(Frame::Word(Word::Refuse(why))) => return format!("it refused: {why}"),
+                    Ok(Frame::Word(ControlMessage::Refuse(why))) => return format!("it refused: {why}"),
                     Ok(_) => {}
                     Err(FrameError::Closed) => return "it closed the connection".to_owned(),
                     Err(error) => return error.to_string(),
@@ -145,7 +145,7 @@ impl Peer {
         if let Frame::Raft(message) = frame
             && message.get_msg_type() == MessageType::MsgSnapshot
         {
-            let _ = self.wire.inputs.try_send(Input::Sent { to: self.member, whole });
+            let _ = self.transport.inputs.try_send(RaftInput::Sent { to: self.member, whole });
         }
     }
 
@@ -156,7 +156,7 @@ impl Peer {
             dropped = true;
         }
         if dropped {
-            let _ = self.wire.inputs.try_send(Input::Unreachable(self.member));
+            let _ = self.transport.inputs.try_send(RaftInput::Unreachable(self.member));
         }
     }
 }

@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 
 use crate::Moment;
 use crate::store::StoreError;
-use crate::store::raft::command::{Command, Id, Outcome, What};
+use crate::store::raft::command::{CommandId, CommandOutcome, RaftAction, RaftCommand};
 use crate::store::raft::lease::numbers;
-use crate::store::raft::request::{Reply, Request};
+use crate::store::raft::request::{RaftReply, RaftRequest};
 
 /// Time after which a command is proposed again. It is still applied only once.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -20,12 +20,12 @@ const ANEW: Duration = Duration::from_millis(120);
 /// Length of a question without the leases that it renews, in numbers.
 const NAME: usize = 3;
 
-pub(crate) type Answer = oneshot::Sender<Result<Reply, StoreError>>;
+pub(crate) type ReplySender = oneshot::Sender<Result<RaftReply, StoreError>>;
 
 /// A command that waits until it is applied.
-pub(crate) struct Waiting {
-    pub command: Command,
-    pub reply: Answer,
+pub(crate) struct PendingWrite {
+    pub command: RaftCommand,
+    pub reply: ReplySender,
     pub end: Moment,
     /// When it was last proposed; `None` if the leader has changed since then.
     pub asked: Option<Moment>,
@@ -34,25 +34,25 @@ pub(crate) struct Waiting {
 }
 
 /// A read or a renewal that waits for the leader's confirmation.
-pub(crate) struct Reading {
-    pub request: Request,
-    pub reply: Answer,
+pub(crate) struct PendingRead {
+    pub request: RaftRequest,
+    pub reply: ReplySender,
     pub end: Moment,
 }
 
 /// All waiting requests.
 #[derive(Default)]
-pub(crate) struct Pending {
-    pub commands: BTreeMap<Id, Waiting>,
-    reads: Vec<Reading>,
+pub(crate) struct PendingRequests {
+    pub commands: BTreeMap<CommandId, PendingWrite>,
+    reads: Vec<PendingRead>,
     /// The current question to the leader, when it was last sent, and its reads. Later reads need a new
     /// question with its own context, because the answer to an older question is not valid for them.
-    asked: Option<(Vec<u8>, Moment, Vec<Reading>)>,
-    confirmed: Vec<(u64, Vec<Reading>)>,
+    asked: Option<(Vec<u8>, Moment, Vec<PendingRead>)>,
+    confirmed: Vec<(u64, Vec<PendingRead>)>,
     questions: u64,
 }
 
-impl Pending {
+impl PendingRequests {
     pub fn len(&self) -> usize {
         self.commands.len() + self.reads.len()
     }
@@ -62,7 +62,7 @@ impl Pending {
         self.len() == 0 && self.asked.is_none() && self.confirmed.is_empty()
     }
 
-    pub fn read(&mut self, reading: Reading) {
+    pub fn read(&mut self, reading: PendingRead) {
         self.reads.push(reading);
     }
 
@@ -76,15 +76,15 @@ impl Pending {
 
     /// Delays a command that the leader could not propose now until the next tick. Otherwise two
     /// members could send it to each other in a fast loop.
-    pub fn put_off(&mut self, id: Id, now: Moment, tick: Duration) {
+    pub fn postpone(&mut self, id: CommandId, now: Moment, tick: Duration) {
         if let Some(waiting) = self.commands.get_mut(&id) {
             waiting.asked = Some(now - AGAIN + tick);
         }
     }
 
     /// Returns the commands to propose now.
-    pub fn due(&self, now: Moment) -> Vec<Id> {
-        let is_due = |waiting: &&Waiting| waiting.asked.is_none_or(|asked| now.since(asked) >= AGAIN);
+    pub fn due(&self, now: Moment) -> Vec<CommandId> {
+        let is_due = |waiting: &&PendingWrite| waiting.asked.is_none_or(|asked| now.since(asked) >= AGAIN);
         self.commands.values().filter(is_due).map(|waiting| waiting.command.id).collect()
     }
 
@@ -108,7 +108,7 @@ impl Pending {
         self.questions += 1;
         let name = [member, start, self.questions];
         let leases = self.reads.iter().filter_map(|reading| match &reading.request {
-            Request::Run(What::Touch { lease }) => Some(lease.cast_unsigned()),
+            RaftRequest::Run(RaftAction::Touch { lease }) => Some(lease.cast_unsigned()),
             _ => None,
         });
         let context: Vec<u8> = name.into_iter().chain(leases).flat_map(u64::to_be_bytes).collect();
@@ -126,7 +126,7 @@ impl Pending {
     }
 
     /// Returns the reads that can be answered after the entry `applied`.
-    pub fn ready(&mut self, applied: u64) -> Vec<Reading> {
+    pub fn ready(&mut self, applied: u64) -> Vec<PendingRead> {
         let all = std::mem::take(&mut self.confirmed);
         let (ready, later): (Vec<_>, Vec<_>) = all.into_iter().partition(|(index, _)| *index <= applied);
         self.confirmed = later;
@@ -134,27 +134,27 @@ impl Pending {
     }
 
     /// True if a command that arrived too late was proposed only once. It was then never applied.
-    pub fn never_happened(&self, id: Id) -> bool {
+    pub fn never_happened(&self, id: CommandId) -> bool {
         self.commands.get(&id).is_some_and(|waiting| waiting.proposals == 1)
     }
 
     /// Gives the request a new command ID, so that it is proposed again.
-    pub fn rename(&mut self, id: Id, command: &Command) {
+    pub fn rename(&mut self, id: CommandId, command: &RaftCommand) {
         if let Some(waiting) = self.commands.remove(&id) {
-            let anew = Waiting { command: command.clone(), asked: None, proposals: 0, ..waiting };
+            let anew = PendingWrite { command: command.clone(), asked: None, proposals: 0, ..waiting };
             self.commands.insert(command.id, anew);
         }
     }
 
     /// Sends the result of a command to the client.
-    pub fn finish(&mut self, id: Id, outcome: Outcome) {
+    pub fn finish(&mut self, id: CommandId, outcome: CommandOutcome) {
         if let Some(waiting) = self.commands.remove(&id) {
             let _ = waiting.reply.send(match outcome {
-                Outcome::Committed(done) => Ok(Reply::Committed(done)),
-                Outcome::Done => Ok(Reply::Done),
-                Outcome::Gone => Err(StoreError::LeaseGone),
-                Outcome::Full => Err(StoreError::NoSpace),
-                Outcome::Late => {
+                CommandOutcome::Committed(done) => Ok(RaftReply::Committed(done)),
+                CommandOutcome::Done => Ok(RaftReply::Done),
+                CommandOutcome::Gone => Err(StoreError::LeaseGone),
+                CommandOutcome::Full => Err(StoreError::NoSpace),
+                CommandOutcome::Late => {
                     Err(StoreError::Unknown("the request was overtaken by too many others".to_owned()))
                 }
             });
@@ -162,7 +162,7 @@ impl Pending {
     }
 
     /// Handles a command that the leader refused to propose.
-    pub fn refuse(&mut self, id: Id, why: String) {
+    pub fn refuse(&mut self, id: CommandId, why: String) {
         if let Some(waiting) = self.commands.remove(&id) {
             let _ = waiting.reply.send(Err(StoreError::Refused(why)));
         }
@@ -170,7 +170,7 @@ impl Pending {
 
     /// Answers requests after their timeout. If a command was proposed, its result is unknown.
     pub fn expire(&mut self, now: Moment, why: &str) {
-        let late: Vec<Id> = self
+        let late: Vec<CommandId> = self
             .commands
             .values()
             .filter(|waiting| waiting.end <= now)
@@ -193,7 +193,7 @@ impl Pending {
     }
 }
 
-/// Returns the leases that a question of [`Pending::question`] renews.
+/// Returns the leases that a question of [`PendingRequests::question`] renews.
 pub(crate) fn renewed_by(question: &[u8]) -> Vec<i64> {
     numbers(question).into_iter().skip(NAME).collect()
 }
@@ -204,11 +204,11 @@ mod tests {
 
     #[test]
     fn an_answer_may_be_slower_than_the_next_question() {
-        let mut pending = Pending::default();
+        let mut pending = PendingRequests::default();
         let (reply, _answer) = oneshot::channel();
         let now = Moment::now();
-        pending.read(Reading {
-            request: Request::Run(What::Touch { lease: 5 }),
+        pending.read(PendingRead {
+            request: RaftRequest::Run(RaftAction::Touch { lease: 5 }),
             reply,
             end: now + Duration::from_secs(9),
         });

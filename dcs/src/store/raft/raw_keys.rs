@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use config::RaftConfig;
 
-use crate::store::raft::client::Remote;
-use crate::store::raft::command::What;
-use crate::store::raft::request::{Reply, Request};
-use crate::store::raft::{Raft, odd};
-use crate::store::{Event, Patience, Record, Store, StoreError, Txn, Write};
+use crate::store::raft::client::RaftClient;
+use crate::store::raft::command::RaftAction;
+use crate::store::raft::request::{RaftReply, RaftRequest};
+use crate::store::raft::{RaftStore, odd};
+use crate::store::{Record, Store, StoreError, Timeouts, Txn, WatchEvent, Write};
 
 /// Timeout of a request. It is long enough for an election.
-const PATIENCE: Patience = Patience { total: Duration::from_secs(3), each: None };
+const PATIENCE: Timeouts = Timeouts { total: Duration::from_secs(3), each: None };
 
 /// A key with all its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BareKey {
+pub struct RawKey {
     /// The name of the key.
     pub key: String,
     /// The value of the key.
@@ -29,7 +29,7 @@ pub struct BareKey {
     pub lease: i64,
 }
 
-impl From<Record> for BareKey {
+impl From<Record> for RawKey {
     fn from(record: Record) -> Self {
         let Record { key, value, created, modified, lease } = record;
         Self { key, value, created, modified, lease }
@@ -37,24 +37,24 @@ impl From<Record> for BareKey {
 }
 
 /// Connection to a Raft store, for direct access to its keys.
-pub struct BareStore(Raft);
+pub struct RawStore(RaftStore);
 
-impl BareStore {
+impl RawStore {
     /// Prepares the connection, without sending a request.
     ///
     /// # Errors
     /// [`StoreError::Settings`] if no member is named or a certificate cannot be used.
     pub fn new(config: &RaftConfig) -> Result<Self, StoreError> {
-        Ok(Self(Raft::Remote(Box::new(Remote::new(config)?))))
+        Ok(Self(RaftStore::Remote(Box::new(RaftClient::new(config)?))))
     }
 
     /// Reads all keys that start with `prefix`, and the store's revision. The read is linearizable.
     ///
     /// # Errors
     /// Never [`StoreError::Unknown`].
-    pub async fn keys(&self, prefix: &str) -> Result<(Vec<BareKey>, i64), StoreError> {
+    pub async fn keys(&self, prefix: &str) -> Result<(Vec<RawKey>, i64), StoreError> {
         let found = self.0.load(prefix, PATIENCE).await?;
-        Ok((found.records.into_iter().map(BareKey::from).collect(), found.revision.0))
+        Ok((found.records.into_iter().map(RawKey::from).collect(), found.revision.0))
     }
 
     /// Writes a key, without conditions or lease.
@@ -82,7 +82,7 @@ impl BareStore {
     /// # Errors
     /// [`StoreError::Unknown`] if the lease may have been revoked.
     pub async fn revoke(&self, lease: i64) -> Result<(), StoreError> {
-        self.0.run(What::Revoke { lease, generation: None }, PATIENCE).await
+        self.0.run(RaftAction::Revoke { lease, generation: None }, PATIENCE).await
     }
 
     /// Returns the ttl of a lease; `None` if it has ended. The read is linearizable.
@@ -90,8 +90,8 @@ impl BareStore {
     /// # Errors
     /// Never [`StoreError::Unknown`].
     pub async fn granted(&self, lease: i64) -> Result<Option<Duration>, StoreError> {
-        match self.0.ask(Request::Lease { lease }, PATIENCE).await? {
-            Reply::Lease(found) => Ok(found.map(|(ttl, _)| Duration::from_millis(ttl))),
+        match self.0.ask(RaftRequest::Lease { lease }, PATIENCE).await? {
+            RaftReply::Lease(found) => Ok(found.map(|(ttl, _)| Duration::from_millis(ttl))),
             _ => Err(odd()),
         }
     }
@@ -101,8 +101,8 @@ impl BareStore {
     /// # Errors
     /// Never [`StoreError::Unknown`].
     pub async fn length(&self) -> Result<u64, StoreError> {
-        match self.0.ask(Request::Length, PATIENCE).await? {
-            Reply::Length(entries) => Ok(entries),
+        match self.0.ask(RaftRequest::Length, PATIENCE).await? {
+            RaftReply::Length(entries) => Ok(entries),
             _ => Err(odd()),
         }
     }
@@ -112,8 +112,8 @@ impl BareStore {
     ///
     /// # Errors
     /// [`StoreError::Gap`] if the member no longer has such old events.
-    pub async fn became(&self, key: &str, from: i64) -> Result<Vec<Option<BareKey>>, StoreError> {
-        let Raft::Remote(remote) = &self.0 else { return Err(odd()) };
+    pub async fn values_after(&self, key: &str, from: i64) -> Result<Vec<Option<RawKey>>, StoreError> {
+        let RaftStore::Remote(remote) = &self.0 else { return Err(odd()) };
         // The watched member may be behind. So first read the newest revision of the key.
         let (now, _) = self.keys(key).await?;
         let newest = now.iter().filter(|found| found.key == key).map(|found| found.modified).max();
@@ -127,12 +127,12 @@ impl BareStore {
             }
             for event in batch.events {
                 match event {
-                    Event::Put(record) if record.key == key => {
+                    WatchEvent::Put(record) if record.key == key => {
                         reached = reached.max(record.modified);
                         found.push(Some(record.into()));
                     }
-                    Event::Delete { key: gone, .. } if gone == key => found.push(None),
-                    Event::Put(_) | Event::Delete { .. } => {}
+                    WatchEvent::Delete { key: gone, .. } if gone == key => found.push(None),
+                    WatchEvent::Put(_) | WatchEvent::Delete { .. } => {}
                 }
             }
         }

@@ -8,14 +8,14 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 use redb::{Database, ReadableDatabase, ReadableTable};
 
 use crate::store::raft::checksum;
-use crate::store::raft::checksum::Damaged;
-use crate::store::raft::log::Identity;
+use crate::store::raft::checksum::ChecksumError;
+use crate::store::raft::log::MemberIdentity;
 use crate::store::raft::log_file::{CONDEMNED, LOG, META, number, place};
 
 /// The content of the log file.
 #[derive(Default)]
-pub(crate) struct Stored {
-    pub identity: Option<Identity>,
+pub(crate) struct StoredLog {
+    pub identity: Option<MemberIdentity>,
     pub hard: Option<HardState>,
     pub snapshot: Option<Snapshot>,
     pub entries: Vec<(u64, Entry)>,
@@ -23,7 +23,7 @@ pub(crate) struct Stored {
     pub commits: u64,
 }
 
-impl Stored {
+impl StoredLog {
     pub fn read(db: &Database) -> Result<Self, String> {
         let read = || {
             let transaction = db.begin_read()?;
@@ -41,7 +41,7 @@ impl Stored {
         let (meta, log) = read().map_err(|error: redb::Error| error.to_string())?;
         let mut found = Self::default();
         for (key, value) in &meta {
-            let content = checksum::open(key, value).map_err(|damaged: Damaged| damaged.to_string())?;
+            let content = checksum::open(key, value).map_err(|damaged: ChecksumError| damaged.to_string())?;
             let unreadable = |_| format!("the record {key} cannot be read");
             match key.as_str() {
                 "identity" => {

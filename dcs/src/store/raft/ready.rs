@@ -8,19 +8,19 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType, Snapsh
 use raft::{SnapshotStatus, Storage as _};
 
 use crate::Moment;
-use crate::store::raft::command::{Command, Id, Outcome, What};
+use crate::store::raft::command::{CommandId, CommandOutcome, RaftAction, RaftCommand};
 use crate::store::raft::frame::Frame;
 use crate::store::raft::lease::Renewals;
-use crate::store::raft::node::{Drive, DriveError};
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::node::{RaftNode, RaftNodeError};
+use crate::store::raft::state_machine::StateMachine;
 
 /// A snapshot is taken after this number of entries, or bytes of entries.
 const ENTRIES: usize = 2048;
 const BYTES: usize = 4 << 20;
 
-impl Drive {
+impl RaftNode {
     /// Processes the next decisions of Raft.
-    pub fn settle(&mut self) -> Result<(), DriveError> {
+    pub fn settle(&mut self) -> Result<(), RaftNodeError> {
         let mut ready = self.raw.ready();
         self.send(ready.take_messages());
         let snapshot = Some(ready.snapshot()).filter(|new| !new.is_empty()).cloned();
@@ -56,9 +56,9 @@ impl Drive {
 
     fn send(&mut self, messages: Vec<Message>) {
         for mut message in messages {
-            self.renewals.attach(&mut message, Moment::unslewed);
+            self.renewals.attach(&mut message, Moment::monotonic_raw);
             let (to, kind) = (message.to, message.get_msg_type());
-            if self.wire.send(to, Frame::Raft(Box::new(message))) {
+            if self.transport.send(to, Frame::Raft(Box::new(message))) {
                 continue;
             }
             self.raw.report_unreachable(to);
@@ -70,15 +70,15 @@ impl Drive {
     }
 
     /// Replaces the whole state by the leader's snapshot.
-    fn replace(&mut self, snapshot: &Snapshot, machine: Machine) {
+    fn replace(&mut self, snapshot: &Snapshot, machine: StateMachine) {
         let meta = snapshot.get_metadata();
         self.conf = meta.get_conf_state().clone();
         self.applied = meta.index;
         self.machine = machine;
-        self.renewals = Renewals::start(Moment::unslewed());
-        self.wire.ring.restart(self.machine.revision);
-        self.tell_members();
-        let done: BTreeMap<Id, Outcome> = self
+        self.renewals = Renewals::start(Moment::monotonic_raw());
+        self.transport.ring.restart(self.machine.revision);
+        self.publish_members();
+        let done: BTreeMap<CommandId, CommandOutcome> = self
             .pending
             .commands
             .values()
@@ -89,10 +89,10 @@ impl Drive {
         }
     }
 
-    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), DriveError> {
+    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftNodeError> {
         for entry in entries {
             let index = entry.index;
-            let unreadable = || DriveError::Unreadable(index);
+            let unreadable = || RaftNodeError::Unreadable(index);
             match EntryType::from_i32(entry.entry_type).ok_or_else(unreadable)? {
                 // The first entry of a new leader is empty.
                 EntryType::EntryNormal if entry.data.is_empty() => {}
@@ -112,40 +112,41 @@ impl Drive {
         Ok(())
     }
 
-    fn run_command(&mut self, index: u64, command: &Command) {
+    fn run_command(&mut self, index: u64, command: &RaftCommand) {
         let change = self.member_change(command).filter(|_| self.leads());
         let lease = command.what.lease();
-        let state = |machine: &Machine| lease.and_then(|lease| machine.lease(lease));
+        let state = |machine: &StateMachine| lease.and_then(|lease| machine.lease(lease));
         let before = state(&self.machine);
         let applied = self.machine.apply(index, command);
         match (lease, state(&self.machine)) {
             (Some(lease), None) => self.renewals.end(lease),
             // A repeated command changes nothing.
-            (Some(lease), after) if after != before => self.renewals.applied(lease, Moment::unslewed()),
+            (Some(lease), after) if after != before => self.renewals.applied(lease, Moment::monotonic_raw()),
             _ => {}
         }
-        if let Some(change) = change.filter(|_| applied.outcome == Outcome::Done) {
+        if let Some(change) = change.filter(|_| applied.outcome == CommandOutcome::Done) {
             tracing::info!("{change}");
             // Also sends the change to the audit log, if there is one.
-            let _ = self.wire.changes.try_send(change);
+            let _ = self.transport.changes.try_send(change);
         }
-        self.wire.ring.push(self.machine.revision, applied.events);
-        if matches!(command.what, What::Admit { .. } | What::Move { .. }) {
+        self.transport.ring.push(self.machine.revision, applied.events);
+        if matches!(command.what, RaftAction::Admit { .. } | RaftAction::Move { .. }) {
             // The connections use the new address. A removed address may join again, so its clients are
             // accepted at once.
-            self.tell_members();
+            self.publish_members();
         }
-        if applied.outcome == Outcome::Late && self.pending.never_happened(command.id) {
+        if applied.outcome == CommandOutcome::Late && self.pending.never_happened(command.id) {
             // The command had an old index, because this member was behind. Propose it again with
             // the current one.
             let anew = self.command(command.what.clone());
-            self.pending.rename(command.id, &Command { after: index, asker: command.asker.clone(), ..anew });
+            self.pending
+                .rename(command.id, &RaftCommand { after: index, asker: command.asker.clone(), ..anew });
             return;
         }
         self.pending.finish(command.id, applied.outcome);
     }
 
-    fn change(&mut self, index: u64, change: &ConfChangeV2, context: &[u8]) -> Result<(), DriveError> {
+    fn change(&mut self, index: u64, change: &ConfChangeV2, context: &[u8]) -> Result<(), RaftNodeError> {
         match self.raw.apply_conf_change(change) {
             Ok(conf) => self.conf = conf,
             // Every member refuses it in the same way.
@@ -154,15 +155,15 @@ impl Drive {
             }
         }
         if !context.is_empty() {
-            let command = serde_json::from_slice(context).map_err(|_| DriveError::Unreadable(index))?;
+            let command = serde_json::from_slice(context).map_err(|_| RaftNodeError::Unreadable(index))?;
             self.run_command(index, &command);
         }
         if !self.leads() {
             // The majority that confirmed the last renewals may have no member in common with the next one.
-            self.renewals = Renewals::start(Moment::unslewed());
+            self.renewals = Renewals::start(Moment::monotonic_raw());
         }
         self.reformed = true;
-        self.tell_members();
+        self.publish_members();
         Ok(())
     }
 
@@ -175,7 +176,7 @@ impl Drive {
     }
 
     /// Takes a snapshot if it is time for one.
-    pub fn compact(&mut self) -> Result<(), DriveError> {
+    pub fn compact(&mut self) -> Result<(), RaftNodeError> {
         if !self.is_long() {
             return Ok(());
         }
@@ -192,6 +193,6 @@ impl Drive {
     }
 }
 
-fn read_snapshot(snapshot: &Snapshot) -> Result<Machine, DriveError> {
-    Machine::decode(&snapshot.data).ok_or(DriveError::Unreadable(snapshot.get_metadata().index))
+fn read_snapshot(snapshot: &Snapshot) -> Result<StateMachine, RaftNodeError> {
+    StateMachine::decode(&snapshot.data).ok_or(RaftNodeError::Unreadable(snapshot.get_metadata().index))
 }

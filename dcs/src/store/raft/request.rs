@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::store::raft::StoreMember;
-use crate::store::raft::command::What;
-use crate::store::{Committed, Snapshot, Txn};
+use crate::store::raft::command::RaftAction;
+use crate::store::{Committed, StoreSnapshot, Txn};
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Request {
+pub(crate) enum RaftRequest {
     /// Reads all keys below a prefix. The read is linearizable.
     Load { prefix: String },
     /// Runs a transaction without writes. The read is linearizable.
@@ -20,7 +20,7 @@ pub(crate) enum Request {
     /// Reads the length of the log.
     Length,
     /// Adds a command to the log.
-    Run(What),
+    Run(RaftAction),
     /// Lists the members, as the member that answers knows them.
     Members,
     /// Asks a member for its identity. Used before a store exists.
@@ -31,8 +31,8 @@ pub(crate) enum Request {
 
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Reply {
-    Loaded(Snapshot),
+pub(crate) enum RaftReply {
+    Loaded(StoreSnapshot),
     Committed(Committed),
     Done,
     /// The ttl in milliseconds, and the number of renewals in the log; `None` if the lease does not exist.
@@ -57,19 +57,22 @@ pub(crate) struct Introduction {
     pub known: Vec<String>,
 }
 
-impl Request {
+impl RaftRequest {
     /// True if clients outside this process may send this request.
     pub fn is_for_clients(&self) -> bool {
         match self {
             Self::Run(what) => match what {
-                What::Commit(_) | What::Grant { .. } | What::Touch { .. } | What::Admit { .. } => true,
-                What::Expel { .. } => true,
-                What::Revoke { generation, .. } => generation.is_none(),
-                What::RenewInMemory
-                | What::Name { .. }
-                | What::Move { .. }
-                | What::Learn { .. }
-                | What::Promote { .. } => false,
+                RaftAction::Commit(_)
+                | RaftAction::Grant { .. }
+                | RaftAction::Touch { .. }
+                | RaftAction::Admit { .. } => true,
+                RaftAction::Expel { .. } => true,
+                RaftAction::Revoke { generation, .. } => generation.is_none(),
+                RaftAction::RenewInMemory
+                | RaftAction::Name { .. }
+                | RaftAction::Move { .. }
+                | RaftAction::Learn { .. }
+                | RaftAction::Promote { .. } => false,
             },
             Self::Load { .. }
             | Self::Look(_)

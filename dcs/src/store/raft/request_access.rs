@@ -6,67 +6,67 @@ use std::time::Duration;
 use config::{Address, RaftConfig, Secret};
 
 use crate::Moment;
-use crate::store::raft::Embedded;
-use crate::store::raft::client::Remote;
-use crate::store::raft::command::What;
-use crate::store::raft::request::Request;
-use crate::store::{Patience, StoreError, Txn};
+use crate::store::raft::EmbeddedMember;
+use crate::store::raft::client::RaftClient;
+use crate::store::raft::command::RaftAction;
+use crate::store::raft::request::RaftRequest;
+use crate::store::{StoreError, Timeouts, Txn};
 
-const PATIENCE: Patience = Patience { total: Duration::from_secs(10), each: None };
+const PATIENCE: Timeouts = Timeouts { total: Duration::from_secs(10), each: None };
 
 /// One request of each kind.
-fn requests() -> Vec<Request> {
+fn requests() -> Vec<RaftRequest> {
     let runs = [
-        What::Commit(Txn::default()),
-        What::Grant { lease: 1, ttl: 1000 },
-        What::Touch { lease: 1 },
-        What::Revoke { lease: 1, generation: None },
-        What::Revoke { lease: 1, generation: Some(1) },
-        What::RenewInMemory,
-        What::Admit { address: "127.0.0.1:1".to_owned() },
-        What::Name { member: 1, name: "n1".to_owned() },
-        What::Move { member: 1, address: "127.0.0.1:1".to_owned() },
-        What::Learn { member: 1, address: "127.0.0.1:1".to_owned() },
-        What::Promote { member: 1 },
-        What::Expel { member: "127.0.0.1:1".to_owned(), force: true },
+        RaftAction::Commit(Txn::default()),
+        RaftAction::Grant { lease: 1, ttl: 1000 },
+        RaftAction::Touch { lease: 1 },
+        RaftAction::Revoke { lease: 1, generation: None },
+        RaftAction::Revoke { lease: 1, generation: Some(1) },
+        RaftAction::RenewInMemory,
+        RaftAction::Admit { address: "127.0.0.1:1".to_owned() },
+        RaftAction::Name { member: 1, name: "n1".to_owned() },
+        RaftAction::Move { member: 1, address: "127.0.0.1:1".to_owned() },
+        RaftAction::Learn { member: 1, address: "127.0.0.1:1".to_owned() },
+        RaftAction::Promote { member: 1 },
+        RaftAction::Expel { member: "127.0.0.1:1".to_owned(), force: true },
     ];
     let others = [
-        Request::Load { prefix: "/".to_owned() },
-        Request::Look(Txn::default()),
-        Request::Lease { lease: 1 },
-        Request::Length,
-        Request::Members,
-        Request::Introduce,
+        RaftRequest::Load { prefix: "/".to_owned() },
+        RaftRequest::Look(Txn::default()),
+        RaftRequest::Lease { lease: 1 },
+        RaftRequest::Length,
+        RaftRequest::Members,
+        RaftRequest::Introduce,
     ];
-    runs.map(Request::Run).into_iter().chain(others).collect()
+    runs.map(RaftRequest::Run).into_iter().chain(others).collect()
 }
 
 /// True if clients may send this. There is no default branch: add a new kind also to [`requests`].
-fn is_open_to_clients(request: &Request) -> bool {
+fn is_open_to_clients(request: &RaftRequest) -> bool {
     match request {
-        Request::Run(
-            What::RenewInMemory
-            | What::Name { .. }
-            | What::Move { .. }
-            | What::Learn { .. }
-            | What::Promote { .. }
-            | What::Revoke { generation: Some(_), .. },
+        RaftRequest::Run(
+            RaftAction::RenewInMemory
+            | RaftAction::Name { .. }
+            | RaftAction::Move { .. }
+            | RaftAction::Learn { .. }
+            | RaftAction::Promote { .. }
+            | RaftAction::Revoke { generation: Some(_), .. },
         ) => false,
-        Request::Run(
-            What::Commit(_)
-            | What::Grant { .. }
-            | What::Touch { .. }
-            | What::Revoke { generation: None, .. }
-            | What::Admit { .. }
-            | What::Expel { .. },
+        RaftRequest::Run(
+            RaftAction::Commit(_)
+            | RaftAction::Grant { .. }
+            | RaftAction::Touch { .. }
+            | RaftAction::Revoke { generation: None, .. }
+            | RaftAction::Admit { .. }
+            | RaftAction::Expel { .. },
         )
-        | Request::Load { .. }
-        | Request::Look(_)
-        | Request::Lease { .. }
-        | Request::Length
-        | Request::Members
-        | Request::Introduce
-        | Request::Watch { .. } => true,
+        | RaftRequest::Load { .. }
+        | RaftRequest::Look(_)
+        | RaftRequest::Lease { .. }
+        | RaftRequest::Length
+        | RaftRequest::Members
+        | RaftRequest::Introduce
+        | RaftRequest::Watch { .. } => true,
     }
 }
 
@@ -94,11 +94,11 @@ async fn every_request_needs_the_password() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = Address { host: "127.0.0.1".to_owned(), port };
     let settings = |password| settings(&address, dir.path().join("m0"), password);
-    let member = Embedded::start(&settings(Some("the password"))).unwrap();
+    let member = EmbeddedMember::start(&settings(Some("the password"))).unwrap();
     let [known, wrong, none] = [Some("the password"), Some("a guess"), None]
-        .map(|password| Remote::new(&settings(password)).unwrap());
+        .map(|password| RaftClient::new(&settings(password)).unwrap());
     let end = Moment::now() + PATIENCE.total;
-    while let Err(error) = known.ask(&Request::Load { prefix: "/".to_owned() }, PATIENCE).await {
+    while let Err(error) = known.ask(&RaftRequest::Load { prefix: "/".to_owned() }, PATIENCE).await {
         assert!(Moment::now() < end, "{error}");
     }
     for request in requests() {

@@ -19,12 +19,12 @@ const KNOWN: usize = 64;
 
 /// The key that is derived from a password for one cluster.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct LongKey([u8; 32]);
+pub(crate) struct ClusterKey([u8; 32]);
 
 /// Long keys by password and cluster. Calculating a key is slow, so it is done once per process.
-static MADE: Mutex<BTreeMap<(Vec<u8>, String), LongKey>> = Mutex::new(BTreeMap::new());
+static MADE: Mutex<BTreeMap<(Vec<u8>, String), ClusterKey>> = Mutex::new(BTreeMap::new());
 
-impl LongKey {
+impl ClusterKey {
     /// Returns the long key. It includes the cluster's name, so two clusters with the same password
     /// have different keys.
     pub fn of(password: &Secret, cluster: &str) -> Self {
@@ -47,12 +47,12 @@ impl LongKey {
 }
 
 /// The keys of one connection.
-pub(crate) struct Keys(hkdf::Prk);
+pub(crate) struct ConnectionKeys(hkdf::Prk);
 
-impl Keys {
+impl ConnectionKeys {
     /// Derives the keys from the greetings of the client and the server, and from the `shared`
     /// secret of the key exchange. So they are valid for this connection only.
-    pub fn new(long: &LongKey, shared: &[u8], greetings: [&[u8]; 2]) -> Self {
+    pub fn new(long: &ClusterKey, shared: &[u8], greetings: [&[u8]; 2]) -> Self {
         let mut both = Context::new(&SHA256);
         for greeting in greetings {
             both.update(&u64::try_from(greeting.len()).unwrap_or(u64::MAX).to_be_bytes());
@@ -97,21 +97,21 @@ mod tests {
     #[test]
     fn equal_passwords_of_two_clusters_are_two_keys() {
         let password = Secret::new("the same".to_owned());
-        let one = LongKey::of(&password, "one");
-        assert!(one == LongKey::of(&password, "one") && one != LongKey::of(&password, "two"));
-        assert!(one != LongKey::of(&Secret::new("another".to_owned()), "one"));
+        let one = ClusterKey::of(&password, "one");
+        assert!(one == ClusterKey::of(&password, "one") && one != ClusterKey::of(&password, "two"));
+        assert!(one != ClusterKey::of(&Secret::new("another".to_owned()), "one"));
     }
 
     #[test]
     fn a_proof_fits_one_connection_and_one_side() {
-        let long = LongKey::of(&Secret::new("the same".to_owned()), "one");
-        let keys = Keys::new(&long, b"shared", [b"a", b"b"]);
+        let long = ClusterKey::of(&Secret::new("the same".to_owned()), "one");
+        let keys = ConnectionKeys::new(&long, b"shared", [b"a", b"b"]);
         let proof = keys.proof(true).unwrap();
         assert!(keys.is_proof(true, proof.as_ref()) && !keys.is_proof(false, proof.as_ref()));
         for other in [
-            Keys::new(&long, b"other", [b"a", b"b"]),
-            Keys::new(&long, b"shared", [b"b", b"a"]),
-            Keys::new(&long, b"shared", [b"ab", b""]),
+            ConnectionKeys::new(&long, b"other", [b"a", b"b"]),
+            ConnectionKeys::new(&long, b"shared", [b"b", b"a"]),
+            ConnectionKeys::new(&long, b"shared", [b"ab", b""]),
         ] {
             assert!(!other.is_proof(true, proof.as_ref()));
         }

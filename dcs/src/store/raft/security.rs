@@ -11,7 +11,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::store::StoreError;
 use crate::store::raft::log_file;
-use crate::store::raft::secret::LongKey;
+use crate::store::raft::secret::ClusterKey;
 
 /// The security settings of connections.
 pub(crate) struct Security {
@@ -67,12 +67,12 @@ impl Security {
     }
 
     /// Returns the keys of all valid passwords, the current one first.
-    pub fn keys(&self, cluster: &str) -> Vec<LongKey> {
-        self.passwords.iter().map(|password| LongKey::of(password, cluster)).collect()
+    pub fn keys(&self, cluster: &str) -> Vec<ClusterKey> {
+        self.passwords.iter().map(|password| ClusterKey::of(password, cluster)).collect()
     }
 
     /// True if a connection that was opened with this key is still allowed.
-    pub fn takes(&self, proved: Option<&LongKey>) -> bool {
+    pub fn takes(&self, proved: Option<&ClusterKey>) -> bool {
         proved.map_or(!self.has_password(), |proved| self.keys(&self.cluster()).contains(proved))
     }
 }

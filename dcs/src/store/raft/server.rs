@@ -9,14 +9,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::store::raft::connection::{Hello, Link, LinkError, Receiver};
-use crate::store::raft::event_log::Watching;
-use crate::store::raft::frame::{Frame, FrameError, Word};
+use crate::store::raft::connection::{FrameReader, Hello, LinkError, RaftConnection};
+use crate::store::raft::event_log::PrefixWatch;
+use crate::store::raft::frame::{ControlMessage, Frame, FrameError};
 use crate::store::raft::members::REMOVED;
-use crate::store::raft::request::{Reply, Request};
-use crate::store::raft::transport::{Input, Wire};
-use crate::store::raft::unproved_connections::Newcomers;
-use crate::store::{Batch, StoreError, Txn};
+use crate::store::raft::request::{RaftReply, RaftRequest};
+use crate::store::raft::transport::{RaftInput, Transport};
+use crate::store::raft::unauthenticated::UnauthenticatedConnections;
+use crate::store::{StoreError, Txn, WatchBatch};
 use crate::{LogLimit, Moment};
 
 /// Maximum number of connected members and clients.
@@ -31,8 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const REVISION: Duration = Duration::from_secs(1);
 
 /// Accepts and serves all connections.
-pub(crate) async fn serve(wire: Arc<Wire>, listener: TcpListener) {
-    let (room, newcomers) = (Arc::new(Semaphore::new(MOST)), Newcomers::default());
+pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
+    let (room, newcomers) = (Arc::new(Semaphore::new(MOST)), UnauthenticatedConnections::default());
     let said: Arc<Mutex<LogLimit>> = Arc::default();
     let mut tasks = JoinSet::new();
     loop {
@@ -49,14 +49,14 @@ pub(crate) async fn serve(wire: Arc<Wire>, listener: TcpListener) {
             }
         };
         let number = newcomers.number();
-        let (wire, room, all, said_too) =
-            (Arc::clone(&wire), Arc::clone(&room), newcomers.clone(), Arc::clone(&said));
+        let (transport, room, all, said_too) =
+            (Arc::clone(&transport), Arc::clone(&room), newcomers.clone(), Arc::clone(&said));
         let task = tasks.spawn(async move {
-            let greeted = greet(&wire, tcp, &room).await;
+            let greeted = greet(&transport, tcp, &room).await;
             all.leave(number);
             let ended = match greeted {
                 Ok((link, place)) => {
-                    let ended = talk(&wire, link, from).await;
+                    let ended = talk(&transport, link, from).await;
                     drop(place);
                     ended.map_err(LinkError::from)
                 }
@@ -90,28 +90,29 @@ fn complain(said: &Mutex<LogLimit>, why: &str) {
 
 /// Checks the identity of a new connection, and reserves one of the places for members and clients.
 async fn greet(
-    wire: &Wire,
+    transport: &Transport,
     tcp: TcpStream,
     room: &Arc<Semaphore>,
-) -> Result<(Link, OwnedSemaphorePermit), LinkError> {
-    let mut link = wire.security().accept(tcp, wire.hello()?).await?;
+) -> Result<(RaftConnection, OwnedSemaphorePermit), LinkError> {
+    let mut link = transport.security().accept(tcp, transport.hello()?).await?;
     let full = || format!("it serves {MOST} members and clients already");
-    let place = match unwelcome(wire, &link.them) {
+    let place = match unwelcome(transport, &link.them) {
         Some(why) => Err(why),
         None => Arc::clone(room).try_acquire_owned().map_err(|_| full()),
     };
-    let word = place.as_ref().map_or_else(|why| Word::Refuse(why.clone()), |_| Word::Welcome);
+    let word =
+        place.as_ref().map_or_else(|why| ControlMessage::Refuse(why.clone()), |_| ControlMessage::Welcome);
     link.sender.write(&Frame::Word(word)).await?;
     if place.is_ok() && link.them.member != 0 {
-        wire.set_name(link.them.member, &link.them.name);
-        wire.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
-        wire.note_caller(&link.them);
+        transport.set_name(link.them.member, &link.them.name);
+        transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
+        transport.note_caller(&link.them);
     }
     place.map(|place| (link, place)).map_err(LinkError::Refused)
 }
 
-async fn talk(wire: &Arc<Wire>, link: Link, from: IpAddr) -> Result<(), FrameError> {
-    let Link { them, mut receiver, mut sender, proved } = link;
+async fn talk(transport: &Arc<Transport>, link: RaftConnection, from: IpAddr) -> Result<(), FrameError> {
+    let RaftConnection { them, mut receiver, mut sender, proved } = link;
     let (answers, mut waiting) = mpsc::channel::<Frame>(64);
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
@@ -121,12 +122,12 @@ async fn talk(wire: &Arc<Wire>, link: Link, from: IpAddr) -> Result<(), FrameErr
             }
         }
     });
-    let mut security = wire.watch_security();
+    let mut security = transport.watch_security();
     let withdrawn = async move {
         // The sender exists as long as the connections.
         let _ = security.wait_for(|now| !now.takes(proved.as_ref())).await;
     };
-    let caller = Caller { wire, them, from, answers };
+    let caller = IncomingConnection { transport, them, from, answers };
     let ended = tokio::select! {
         ended = caller.hear(&mut receiver, &mut tasks) => ended,
         // A client that knows the new password connects again at once.
@@ -143,9 +144,9 @@ async fn talk(wire: &Arc<Wire>, link: Link, from: IpAddr) -> Result<(), FrameErr
 }
 
 /// Returns why a connection is refused although the password was correct.
-fn unwelcome(wire: &Wire, them: &Hello) -> Option<String> {
+fn unwelcome(transport: &Transport, them: &Hello) -> Option<String> {
     if them.member == 0 {
-        return wire.has_left(&them.address).then(|| {
+        return transport.has_left(&them.address).then(|| {
             format!(
                 "the member at {}, whose configuration this is, was removed from the embedded store; use the configuration of a \
                  member",
@@ -153,16 +154,16 @@ fn unwelcome(wire: &Wire, them: &Hello) -> Option<String> {
             )
         });
     }
-    if them.member == wire.member && them.address != wire.address {
+    if them.member == transport.member && them.address != transport.address {
         return Some(format!(
             "{} has the identity of this member: its data_dir is a copy; stop it and give it an empty one",
             them.address
         ));
     }
-    if wire.is_removed(them.member) {
+    if transport.is_removed(them.member) {
         return Some(REMOVED.to_owned());
     }
-    let known = wire.others.borrow().get(&them.member).cloned();
+    let known = transport.others.borrow().get(&them.member).cloned();
     known.filter(|known| *known != them.address).map(|known| {
         format!(
             "the member with this identity is at {known}, not at {}: its data_dir is a copy, or it has moved; \
@@ -172,32 +173,32 @@ fn unwelcome(wire: &Wire, them: &Hello) -> Option<String> {
     })
 }
 
-struct Caller<'a> {
-    wire: &'a Arc<Wire>,
+struct IncomingConnection<'a> {
+    transport: &'a Arc<Transport>,
     them: Hello,
     from: IpAddr,
     answers: mpsc::Sender<Frame>,
 }
 
-impl Caller<'_> {
-    async fn hear(&self, receiver: &mut Receiver, tasks: &mut JoinSet<()>) -> Result<(), FrameError> {
+impl IncomingConnection<'_> {
+    async fn hear(&self, receiver: &mut FrameReader, tasks: &mut JoinSet<()>) -> Result<(), FrameError> {
         loop {
             let silent = || std::io::Error::new(std::io::ErrorKind::TimedOut, "nothing was heard for 10 s");
             let frame = tokio::time::timeout(SILENT, receiver.read()).await.map_err(|_| silent())??;
             // Remove finished tasks.
             while tasks.try_join_next().is_some() {}
-            if self.wire.is_cut(&self.them.address) {
+            if self.transport.is_cut(&self.them.address) {
                 continue;
             }
             let input = match frame {
                 Frame::Ping => continue,
                 // The member gets the reason when it connects again.
-                Frame::Raft(_) if self.wire.is_removed(self.them.member) => return Ok(()),
+                Frame::Raft(_) if self.transport.is_removed(self.them.member) => return Ok(()),
                 Frame::Raft(message) => {
-                    let ours = self.wire.introduction.borrow().cluster;
+                    let ours = self.transport.introduction.borrow().cluster;
                     if self.them.member == 0
                         || message.from != self.them.member
-                        || message.to != self.wire.member
+                        || message.to != self.transport.member
                     {
                         let why = format!("member {:x} speaks for {:x}", self.them.member, message.from);
                         return Err(FrameError::Garbage(why));
@@ -206,58 +207,58 @@ impl Caller<'_> {
                     if ours == 0 || self.them.cluster != ours {
                         return Ok(());
                     }
-                    self.wire.meet(&self.them);
-                    Input::Message(message)
+                    self.transport.meet(&self.them);
+                    RaftInput::Message(message)
                 }
-                Frame::Word(Word::Ask { number, request, patience }) => {
+                Frame::Word(ControlMessage::Ask { number, request, patience }) => {
                     self.answer(tasks, number, request, Duration::from_millis(patience).min(PATIENCE));
                     continue;
                 }
-                Frame::Word(Word::Join { member, address }) if self.them.member != 0 => {
-                    Input::Join { member, address }
+                Frame::Word(ControlMessage::Join { member, address }) if self.them.member != 0 => {
+                    RaftInput::Join { member, address }
                 }
-                Frame::Word(Word::Propose(command)) if self.them.member != 0 => {
-                    Input::Forwarded { from: self.them.member, command }
+                Frame::Word(ControlMessage::Propose(command)) if self.them.member != 0 => {
+                    RaftInput::Forwarded { from: self.them.member, command }
                 }
-                Frame::Word(Word::Turned { id, refused }) if self.them.member != 0 => {
-                    Input::Turned { id, refused }
+                Frame::Word(ControlMessage::Turned { id, refused }) if self.them.member != 0 => {
+                    RaftInput::Turned { id, refused }
                 }
                 Frame::Word(_) => return Err(FrameError::Garbage("it is not for this member".to_owned())),
             };
             // If the queue is full, the message is lost, as in a network.
-            let _ = self.wire.inputs.try_send(input);
+            let _ = self.transport.inputs.try_send(input);
         }
     }
 
-    fn answer(&self, tasks: &mut JoinSet<()>, number: u64, request: Request, patience: Duration) {
-        let (wire, answers) = (Arc::clone(self.wire), self.answers.clone());
+    fn answer(&self, tasks: &mut JoinSet<()>, number: u64, request: RaftRequest, patience: Duration) {
+        let (transport, answers) = (Arc::clone(self.transport), self.answers.clone());
         let asker = Some(self.from.to_canonical().to_string());
         tasks.spawn(async move {
-            if let Request::Watch { prefix, from } = &request {
-                return watch(&wire, &answers, number, prefix, *from).await;
+            if let RaftRequest::Watch { prefix, from } = &request {
+                return watch(&transport, &answers, number, prefix, *from).await;
             }
-            let answer = ask(&wire, request, asker, patience).await;
-            let _ = answers.send(Frame::Word(Word::Answer { number, answer })).await;
+            let answer = ask(&transport, request, asker, patience).await;
+            let _ = answers.send(Frame::Word(ControlMessage::Answer { number, answer })).await;
         });
     }
 }
 
 /// Sends a request to the Raft node and waits for the answer.
 pub(crate) async fn ask(
-    wire: &Wire,
-    request: Request,
+    transport: &Transport,
+    request: RaftRequest,
     asker: Option<String>,
     patience: Duration,
-) -> Result<Reply, StoreError> {
-    if request == Request::Introduce {
-        return Ok(Reply::Introduced(wire.introduction.borrow().clone()));
+) -> Result<RaftReply, StoreError> {
+    if request == RaftRequest::Introduce {
+        return Ok(RaftReply::Introduced(transport.introduction.borrow().clone()));
     }
     if !request.is_for_clients() {
         return Err(StoreError::Refused("this is no request for clients".to_owned()));
     }
     let (reply, answer) = oneshot::channel();
     let end = Moment::now() + patience;
-    if wire.inputs.try_send(Input::Request { request, asker, end, reply }).is_err() {
+    if transport.inputs.try_send(RaftInput::Request { request, asker, end, reply }).is_err() {
         return Err(StoreError::Unreachable(
             "this member of the embedded store is overloaded or has ended".to_owned(),
         ));
@@ -273,27 +274,28 @@ pub(crate) async fn ask(
 /// Opens a watch. If it starts after the next revision, first asks the leader for the current one:
 /// either this member is behind, or the store was created again and the watcher must read all
 /// records.
-async fn open_watch(wire: &Wire, prefix: &str, from: i64) -> Result<Watching, StoreError> {
-    if from > wire.ring.revision() + 1
-        && let Reply::Committed(now) = ask(wire, Request::Look(Txn::default()), None, REVISION).await?
+async fn open_watch(transport: &Transport, prefix: &str, from: i64) -> Result<PrefixWatch, StoreError> {
+    if from > transport.ring.revision() + 1
+        && let RaftReply::Committed(now) =
+            ask(transport, RaftRequest::Look(Txn::default()), None, REVISION).await?
         && from > now.revision.0 + 1
     {
         return Err(StoreError::Gap(format!("revision {from} is not there yet: this is another store")));
     }
-    wire.ring.watch(prefix, from)
+    transport.ring.watch(prefix, from)
 }
 
-async fn watch(wire: &Wire, answers: &mpsc::Sender<Frame>, number: u64, prefix: &str, from: i64) {
-    let opened = open_watch(wire, prefix, from).await;
+async fn watch(transport: &Transport, answers: &mpsc::Sender<Frame>, number: u64, prefix: &str, from: i64) {
+    let opened = open_watch(transport, prefix, from).await;
     // The first message confirms that the watch is open.
-    let first = opened.as_ref().map(|_| Batch::default()).map_err(Clone::clone);
-    let sent = answers.send(Frame::Word(Word::News { number, news: first })).await;
+    let first = opened.as_ref().map(|_| WatchBatch::default()).map_err(Clone::clone);
+    let sent = answers.send(Frame::Word(ControlMessage::News { number, news: first })).await;
     let (Ok(mut watching), Ok(())) = (opened, sent) else { return };
     loop {
         let news =
-            tokio::time::timeout(ALIVE, watching.next()).await.unwrap_or_else(|_| Ok(Batch::default()));
+            tokio::time::timeout(ALIVE, watching.next()).await.unwrap_or_else(|_| Ok(WatchBatch::default()));
         let over = news.is_err();
-        let sent = answers.send(Frame::Word(Word::News { number, news })).await;
+        let sent = answers.send(Frame::Word(ControlMessage::News { number, news })).await;
         if over || sent.is_err() {
             return;
         }

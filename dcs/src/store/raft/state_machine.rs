@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Revision;
-use crate::store::raft::command::{Command, Id, Outcome, What};
-use crate::store::{Committed, Condition, Event, Record, Snapshot, Txn, Write};
+use crate::store::raft::command::{CommandId, CommandOutcome, RaftAction, RaftCommand};
+use crate::store::{Committed, Condition, Record, StoreSnapshot, Txn, WatchEvent, Write};
 
 /// A command can be applied only within this number of entries after it was first proposed.
 pub(crate) const WINDOW: u64 = 1024;
@@ -20,10 +20,10 @@ const OVERHEAD: u64 = 128;
 
 /// The state of the store after one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     pub revision: i64,
     records: BTreeMap<String, Record>,
-    leases: BTreeMap<i64, Lease>,
+    leases: BTreeMap<i64, RaftLease>,
     /// ID and address of every member, including learners.
     pub members: BTreeMap<u64, String>,
     /// Addresses that may join.
@@ -36,36 +36,36 @@ pub(crate) struct Machine {
     /// The names of the members' nodes. A witness has none.
     #[serde(default)]
     pub names: BTreeMap<u64, String>,
-    /// True after [`What::RenewInMemory`].
+    /// True after [`RaftAction::RenewInMemory`].
     #[serde(default)]
     pub renews_in_memory: bool,
     /// The commands that were applied last, by log index.
-    recent: BTreeMap<u64, (Id, Outcome)>,
+    recent: BTreeMap<u64, (CommandId, CommandOutcome)>,
     weight: u64,
 }
 
 /// The format of a snapshot that older versions must not read.
 #[derive(Serialize, Deserialize)]
-struct Newer<M> {
+struct NewerSnapshot<M> {
     newer: M,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Lease {
+struct RaftLease {
     /// Milliseconds.
     ttl: u64,
-    /// How often the lease was renewed by [`What::Touch`].
+    /// How often the lease was renewed by [`RaftAction::Touch`].
     generation: u64,
 }
 
 /// The result of applying one command.
 #[derive(Debug)]
 pub(crate) struct Applied {
-    pub outcome: Outcome,
-    pub events: Vec<Event>,
+    pub outcome: CommandOutcome,
+    pub events: Vec<WatchEvent>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Creates an empty store with these members.
     pub fn new(members: BTreeMap<u64, String>) -> Self {
         Self {
@@ -83,10 +83,10 @@ impl Machine {
         }
     }
 
-    /// Returns the data of a snapshot. After [`What::RenewInMemory`], older versions cannot read it.
+    /// Returns the data of a snapshot. After [`RaftAction::RenewInMemory`], older versions cannot read it.
     pub fn encode(&self) -> Vec<u8> {
         let data = match self.renews_in_memory {
-            true => serde_json::to_vec(&Newer { newer: self }),
+            true => serde_json::to_vec(&NewerSnapshot { newer: self }),
             false => serde_json::to_vec(self),
         };
         data.unwrap_or_default()
@@ -94,16 +94,16 @@ impl Machine {
 
     /// Reads the data of a snapshot.
     pub fn decode(data: &[u8]) -> Option<Self> {
-        let newer = serde_json::from_slice::<Newer<Self>>(data).map(|found| found.newer);
+        let newer = serde_json::from_slice::<NewerSnapshot<Self>>(data).map(|found| found.newer);
         newer.or_else(|_| serde_json::from_slice(data)).ok()
     }
 
     /// Applies a log entry. If the command was already applied, only returns its result again.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
+    pub fn apply(&mut self, index: u64, command: &RaftCommand) -> Applied {
         let quiet = |outcome| Applied { outcome, events: Vec::new() };
         // Raft has already made a membership change, so it must be applied.
         if index > command.after.saturating_add(WINDOW) && !command.what.is_change() {
-            return quiet(Outcome::Late);
+            return quiet(CommandOutcome::Late);
         }
         if let Some(outcome) = self.outcome(command) {
             return quiet(outcome);
@@ -114,7 +114,9 @@ impl Machine {
             self.recent.pop_first();
         }
         let kept = match &applied.outcome {
-            Outcome::Committed(done) => Outcome::Committed(Committed { record: None, ..done.clone() }),
+            CommandOutcome::Committed(done) => {
+                CommandOutcome::Committed(Committed { record: None, ..done.clone() })
+            }
             other => other.clone(),
         };
         self.recent.insert(index, (command.id, kept));
@@ -122,75 +124,75 @@ impl Machine {
     }
 
     /// Returns the result of a command that was applied recently. Values are read again.
-    pub fn outcome(&self, command: &Command) -> Option<Outcome> {
+    pub fn outcome(&self, command: &RaftCommand) -> Option<CommandOutcome> {
         let (_, (_, outcome)) = self.recent.iter().rev().find(|(_, (id, _))| *id == command.id)?;
         Some(match (outcome, &command.what) {
-            (Outcome::Committed(done), What::Commit(txn)) => {
-                Outcome::Committed(Committed { record: self.read(txn), ..done.clone() })
+            (CommandOutcome::Committed(done), RaftAction::Commit(txn)) => {
+                CommandOutcome::Committed(Committed { record: self.read(txn), ..done.clone() })
             }
             (other, _) => other.clone(),
         })
     }
 
-    fn run(&mut self, what: &What) -> Applied {
+    fn run(&mut self, what: &RaftAction) -> Applied {
         let mut events = Vec::new();
         let outcome = match what {
-            What::Commit(txn) => self.commit(txn, &mut events),
-            What::Grant { lease, ttl } => {
+            RaftAction::Commit(txn) => self.commit(txn, &mut events),
+            RaftAction::Grant { lease, ttl } => {
                 if self.weight + OVERHEAD > QUOTA {
-                    Outcome::Full
+                    CommandOutcome::Full
                 } else if self.leases.contains_key(lease) {
-                    Outcome::Gone
+                    CommandOutcome::Gone
                 } else {
-                    self.leases.insert(*lease, Lease { ttl: *ttl, generation: 0 });
+                    self.leases.insert(*lease, RaftLease { ttl: *ttl, generation: 0 });
                     self.weight += OVERHEAD;
-                    Outcome::Done
+                    CommandOutcome::Done
                 }
             }
-            What::Touch { lease } => match self.leases.get_mut(lease) {
+            RaftAction::Touch { lease } => match self.leases.get_mut(lease) {
                 Some(kept) => {
                     kept.generation += 1;
-                    Outcome::Done
+                    CommandOutcome::Done
                 }
-                None => Outcome::Gone,
+                None => CommandOutcome::Gone,
             },
-            What::Revoke { lease, generation } => {
+            RaftAction::Revoke { lease, generation } => {
                 let found = self.leases.get(lease);
                 if found.is_some_and(|kept| generation.is_none_or(|seen| seen == kept.generation)) {
                     self.end_lease(*lease, &mut events);
                 }
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::RenewInMemory => {
+            RaftAction::RenewInMemory => {
                 self.renews_in_memory = true;
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::Admit { address } => {
+            RaftAction::Admit { address } => {
                 self.admitted.insert(address.clone());
                 self.left.remove(address);
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::Learn { member, address } => {
+            RaftAction::Learn { member, address } => {
                 self.members.insert(*member, address.clone());
                 self.admitted.remove(address);
                 self.left.remove(address);
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::Name { member, name } => {
+            RaftAction::Name { member, name } => {
                 if self.members.contains_key(member) {
                     self.names.insert(*member, name.clone());
                 }
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::Move { member, address } => {
+            RaftAction::Move { member, address } => {
                 // With other members, a member that has moved joins as a new one.
                 if self.members.len() == 1 && self.members.contains_key(member) {
                     self.members.insert(*member, address.clone());
                 }
-                Outcome::Done
+                CommandOutcome::Done
             }
-            What::Promote { .. } => Outcome::Done,
-            What::Expel { member, .. } => {
+            RaftAction::Promote { .. } => CommandOutcome::Done,
+            RaftAction::Expel { member, .. } => {
                 if let Some(id) = self.member(member) {
                     let address = self.members.remove(&id).unwrap_or_default();
                     self.names.remove(&id);
@@ -200,7 +202,7 @@ impl Machine {
                         self.left.insert(address);
                     }
                 }
-                Outcome::Done
+                CommandOutcome::Done
             }
         };
         Applied { outcome, events }
@@ -217,16 +219,16 @@ impl Machine {
         self.leases.iter().map(|(lease, kept)| (*lease, kept.generation, kept.ttl))
     }
 
-    /// Returns the ttl of a lease in milliseconds, and how often it was renewed by [`What::Touch`].
+    /// Returns the ttl of a lease in milliseconds, and how often it was renewed by [`RaftAction::Touch`].
     pub fn lease(&self, lease: i64) -> Option<(u64, u64)> {
         self.leases.get(&lease).map(|kept| (kept.ttl, kept.generation))
     }
 
     /// Returns all records below a prefix.
-    pub fn load(&self, prefix: &str) -> Snapshot {
+    pub fn load(&self, prefix: &str) -> StoreSnapshot {
         let below = self.records.range(prefix.to_owned()..).map(|(_, record)| record);
         let records = below.take_while(|record| record.key.starts_with(prefix)).cloned().collect();
-        Snapshot { records, revision: Revision(self.revision) }
+        StoreSnapshot { records, revision: Revision(self.revision) }
     }
 
     /// Runs a transaction without writes.
@@ -250,7 +252,7 @@ impl Machine {
         }
     }
 
-    fn commit(&mut self, txn: &Txn, events: &mut Vec<Event>) -> Outcome {
+    fn commit(&mut self, txn: &Txn, events: &mut Vec<WatchEvent>) -> CommandOutcome {
         let held = txn.when.iter().all(|condition| self.holds(condition));
         if held {
             let lost = |write: &Write| match write {
@@ -258,15 +260,19 @@ impl Machine {
                 Write::Delete(_) | Write::DeleteAll(_) => false,
             };
             if txn.then.iter().any(lost) {
-                return Outcome::Gone;
+                return CommandOutcome::Gone;
             }
             let growth: u64 = txn.then.iter().map(|write| self.growth(write)).sum();
             if growth > 0 && self.weight + growth > QUOTA {
-                return Outcome::Full;
+                return CommandOutcome::Full;
             }
             self.write(&txn.then, events);
         }
-        Outcome::Committed(Committed { held, revision: Revision(self.revision), record: self.read(txn) })
+        CommandOutcome::Committed(Committed {
+            held,
+            revision: Revision(self.revision),
+            record: self.read(txn),
+        })
     }
 
     fn growth(&self, write: &Write) -> u64 {
@@ -276,7 +282,7 @@ impl Machine {
     }
 
     /// Executes the writes with one new revision. If they change nothing, the revision stays.
-    fn write(&mut self, writes: &[Write], events: &mut Vec<Event>) {
+    fn write(&mut self, writes: &[Write], events: &mut Vec<WatchEvent>) {
         let at = self.revision + 1;
         for write in writes {
             match write {
@@ -291,7 +297,7 @@ impl Machine {
         }
     }
 
-    fn put(&mut self, at: i64, key: &str, value: &str, lease: i64, events: &mut Vec<Event>) {
+    fn put(&mut self, at: i64, key: &str, value: &str, lease: i64, events: &mut Vec<WatchEvent>) {
         let old = self.records.get(key);
         let record = Record {
             key: key.to_owned(),
@@ -304,18 +310,18 @@ impl Machine {
         self.weight += weight(key, value);
         self.records.insert(key.to_owned(), record.clone());
         self.revision = at;
-        events.push(Event::Put(record));
+        events.push(WatchEvent::Put(record));
     }
 
-    fn delete(&mut self, at: i64, key: &str, events: &mut Vec<Event>) {
+    fn delete(&mut self, at: i64, key: &str, events: &mut Vec<WatchEvent>) {
         if let Some(old) = self.records.remove(key) {
             self.weight -= weight(key, &old.value).min(self.weight);
             self.revision = at;
-            events.push(Event::Delete { key: key.to_owned(), modified: at });
+            events.push(WatchEvent::Delete { key: key.to_owned(), modified: at });
         }
     }
 
-    fn end_lease(&mut self, lease: i64, events: &mut Vec<Event>) {
+    fn end_lease(&mut self, lease: i64, events: &mut Vec<WatchEvent>) {
         self.leases.remove(&lease);
         self.weight -= OVERHEAD.min(self.weight);
         let under = self.records.values().filter(|record| record.lease == lease);

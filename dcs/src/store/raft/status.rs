@@ -7,24 +7,24 @@ use crate::Moment;
 use crate::store::raft::StoreMember;
 use crate::store::raft::event_log::{LOST, Presence};
 use crate::store::raft::members::REMOVED;
-use crate::store::raft::node::Drive;
+use crate::store::raft::node::RaftNode;
 
 /// Interval of the log message that there is no quorum.
 const SAY: Duration = Duration::from_secs(10);
 /// Interval of the log message that this member was removed.
 const REMIND: Duration = Duration::from_secs(60);
 
-impl Drive {
+impl RaftNode {
     /// Passes the current members to the network connections.
-    pub fn tell_members(&self) {
-        self.wire.set_members(&self.machine);
+    pub fn publish_members(&self) {
+        self.transport.set_members(&self.machine);
     }
 
     /// Tells watchers whether there is a leader, and logs a warning if there is none.
-    pub fn tell_presence(&mut self, now: Moment) {
+    pub fn publish_presence(&mut self, now: Moment) {
         if self.is_removed() {
             // The other members send it nothing any more, so it cannot know the leader.
-            self.wire.ring.set_presence(Presence::Lost);
+            self.transport.ring.set_presence(Presence::Lost);
             if self.said.is_none_or(|said| now.since(said) >= REMIND) {
                 self.said = Some(now);
                 tracing::error!("{REMOVED}");
@@ -36,19 +36,19 @@ impl Drive {
                 tracing::info!("the embedded store has a quorum again");
             }
             self.lost = None;
-            self.wire.ring.set_presence(Presence::There);
+            self.transport.ring.set_presence(Presence::There);
             return;
         }
         let since = now.since(*self.lost.get_or_insert(now));
         if since < LOST {
             return;
         }
-        self.wire.ring.set_presence(Presence::Lost);
+        self.transport.ring.set_presence(Presence::Lost);
         if self.said.is_none_or(|said| now.since(said) >= SAY) && !self.machine.members.is_empty() {
             self.said = Some(now);
             let name = |member: &u64| self.machine.members.get(member).cloned().unwrap_or_default();
             let voters = self.conf.voters.len();
-            let faults = self.wire.faults();
+            let faults = self.transport.faults();
             let gone: Vec<String> =
                 faults.iter().map(|(id, (why, _))| format!("{} ({why})", name(id))).collect();
             tracing::warn!(
@@ -63,7 +63,7 @@ impl Drive {
 
     /// Returns the members, as this member sees them.
     pub fn members(&self) -> Vec<StoreMember> {
-        let (now, faults) = (Moment::now(), self.wire.faults());
+        let (now, faults) = (Moment::now(), self.transport.faults());
         let voters: BTreeSet<u64> = self.conf.voters.iter().copied().collect();
         let row = |(id, address): (&u64, &String)| StoreMember {
             id: *id,
@@ -89,7 +89,7 @@ impl Drive {
     /// How long the leader has received nothing from a member. The time starts at the leader's
     /// election at the earliest.
     pub fn silence(&self, member: u64, now: Moment) -> Duration {
-        if member == self.wire.member {
+        if member == self.transport.member {
             return Duration::ZERO;
         }
         now.since(self.heard.get(&member).map_or(self.leads_since, |heard| (*heard).max(self.leads_since)))
@@ -102,6 +102,6 @@ impl Drive {
 
     /// True if a member was heard after `since`.
     pub fn is_heard_since(&self, member: u64, since: Moment) -> bool {
-        member == self.wire.member || self.heard.get(&member).is_some_and(|heard| *heard > since)
+        member == self.transport.member || self.heard.get(&member).is_some_and(|heard| *heard > since)
     }
 }

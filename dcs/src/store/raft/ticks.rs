@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft::StateRole;
 
 use crate::Moment;
-use crate::store::raft::command::What;
-use crate::store::raft::node::{Drive, DriveError};
+use crate::store::raft::command::RaftAction;
+use crate::store::raft::node::{RaftNode, RaftNodeError};
 
 /// The time settings of Raft.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,7 @@ pub(crate) struct Ticks {
     counted: Moment,
     /// When this member wants to wake up.
     wake: Moment,
-    /// When [`Drive::care`] ran last.
+    /// When [`RaftNode::care`] ran last.
     cared: Moment,
 }
 
@@ -40,7 +40,7 @@ impl Ticks {
     }
 }
 
-impl Drive {
+impl RaftNode {
     /// Returns how long this member can sleep if it receives nothing.
     pub fn rest(&mut self, now: Moment) -> Duration {
         let raft = &self.raw.raft;
@@ -51,7 +51,7 @@ impl Drive {
         };
         self.ticks.wake = self.ticks.counted + self.timing.tick * ticks.max(1);
         if self.serves() {
-            let end = self.renewals.next_end(&self.machine, Moment::unslewed());
+            let end = self.renewals.next_end(&self.machine, Moment::monotonic_raw());
             self.ticks.wake = end.map_or(self.ticks.wake, |end| self.ticks.wake.min(now + end));
         }
         now.until(self.ticks.wake)
@@ -64,7 +64,7 @@ impl Drive {
     }
 
     /// Counts the time that has passed, and does what is due.
-    pub fn pass(&mut self, now: Moment) -> Result<(), DriveError> {
+    pub fn pass(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         let tick = self.timing.tick;
         let passed = now.since(self.ticks.counted).as_nanos() / tick.as_nanos().max(1);
         let mut passed = u32::try_from(passed).unwrap_or(u32::MAX);
@@ -80,8 +80,8 @@ impl Drive {
             self.raw.tick();
         }
         if self.serves() {
-            for (lease, generation) in self.renewals.expired(&self.machine, Moment::unslewed()) {
-                let command = self.command(What::Revoke { lease, generation: Some(generation) });
+            for (lease, generation) in self.renewals.expired(&self.machine, Moment::monotonic_raw()) {
+                let command = self.command(RaftAction::Revoke { lease, generation: Some(generation) });
                 self.propose(&command)?;
             }
         }
@@ -93,15 +93,15 @@ impl Drive {
     }
 
     /// Does what is needed from time to time.
-    fn care(&mut self, now: Moment) -> Result<(), DriveError> {
+    fn care(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         if self.serves() {
             self.tend(now)?;
         } else {
             // Only the leader hears from all voters.
-            self.wire.set_missed(0);
+            self.transport.set_missed(0);
         }
         self.pending.expire(now, "the embedded store did not reach a quorum in time");
-        self.tell_presence(now);
+        self.publish_presence(now);
         Ok(())
     }
 }

@@ -10,37 +10,37 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::Moment;
 use crate::store::StoreError;
-use crate::store::raft::change::MemberChange;
-use crate::store::raft::command::{Command, Id};
+use crate::store::raft::command::{CommandId, RaftCommand};
 use crate::store::raft::connection::{Hello, LinkError};
-use crate::store::raft::event_log::Ring;
-use crate::store::raft::frame::{Frame, Word};
-use crate::store::raft::request::{Introduction, Reply, Request};
+use crate::store::raft::event_log::EventLog;
+use crate::store::raft::frame::{ControlMessage, Frame};
+use crate::store::raft::member_change::MemberChange;
+use crate::store::raft::request::{Introduction, RaftReply, RaftRequest};
 use crate::store::raft::security::Security;
-use crate::store::raft::state_machine::Machine;
+use crate::store::raft::state_machine::StateMachine;
 
 /// Maximum number of frames that wait for one member.
 const QUEUE: usize = 256;
 
 /// Inputs of the Raft node.
-pub(crate) enum Input {
+pub(crate) enum RaftInput {
     Message(Box<Message>),
     /// A request of a client, with its deadline.
     Request {
-        request: Request,
+        request: RaftRequest,
         /// The client's address, if it is another program.
         asker: Option<String>,
         end: Moment,
-        reply: oneshot::Sender<Result<Reply, StoreError>>,
+        reply: oneshot::Sender<Result<RaftReply, StoreError>>,
     },
     /// Another member asks the leader to propose a command.
     Forwarded {
         from: u64,
-        command: Command,
+        command: RaftCommand,
     },
     /// The leader did not propose the command that this member sent.
     Turned {
-        id: Id,
+        id: CommandId,
         refused: Option<String>,
     },
     /// A new member asks to join.
@@ -66,27 +66,27 @@ pub(crate) enum Input {
 
 /// The connection to another member.
 #[derive(Debug)]
-pub(crate) struct Other {
+pub(crate) struct PeerConnection {
     pub address: String,
     pub queue: mpsc::Sender<Frame>,
 }
 
 /// The data that all connections share.
-pub(crate) struct Wire {
+pub(crate) struct Transport {
     pub member: u64,
     pub address: String,
     /// This node's name; empty for a witness.
     name: String,
     security: watch::Sender<Arc<Security>>,
-    pub inputs: mpsc::Sender<Input>,
+    pub inputs: mpsc::Sender<RaftInput>,
     /// Membership changes, for the audit log.
     pub changes: mpsc::Sender<MemberChange>,
-    pub ring: Ring,
+    pub ring: EventLog,
     /// The identity that this member sends to others.
     pub introduction: watch::Sender<Introduction>,
     /// The addresses of the other members. The task that keeps the connections watches this list.
     pub others: watch::Sender<BTreeMap<u64, String>>,
-    queues: Mutex<BTreeMap<u64, Other>>,
+    queues: Mutex<BTreeMap<u64, PeerConnection>>,
     /// For each member, why and since when it is not connected; `None` if it is connected.
     faults: Mutex<BTreeMap<u64, Option<(String, Moment)>>>,
     /// What this member waits for until it belongs to a store.
@@ -110,11 +110,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Wire {
+impl Transport {
     pub fn new(
         (member, name, address): (u64, String, String),
         security: Security,
-        (inputs, changes): (mpsc::Sender<Input>, mpsc::Sender<MemberChange>),
+        (inputs, changes): (mpsc::Sender<RaftInput>, mpsc::Sender<MemberChange>),
         introduction: Introduction,
     ) -> Self {
         let names = if name.is_empty() { BTreeMap::new() } else { [(member, name.clone())].into() };
@@ -125,7 +125,7 @@ impl Wire {
             security: watch::Sender::new(Arc::new(security)),
             inputs,
             changes,
-            ring: Ring::new(),
+            ring: EventLog::new(),
             introduction: watch::Sender::new(introduction),
             others: watch::Sender::default(),
             queues: Mutex::default(),
@@ -173,7 +173,7 @@ impl Wire {
     }
 
     /// Updates the lists of current and removed members.
-    pub fn set_members(&self, machine: &Machine) {
+    pub fn set_members(&self, machine: &StateMachine) {
         *lock(&self.removed) = machine.removed.clone();
         *lock(&self.left) = machine.left.clone();
         let members = &machine.members;
@@ -204,7 +204,7 @@ impl Wire {
         }
     }
 
-    /// Returns the addresses of [`Wire::note_caller`].
+    /// Returns the addresses of [`Transport::note_caller`].
     pub fn callers(&self) -> BTreeSet<String> {
         lock(&self.callers).clone()
     }
@@ -247,7 +247,7 @@ impl Wire {
     /// Opens the queue to a member. The returned receiver gets its frames.
     pub fn open(&self, member: u64, address: &str) -> mpsc::Receiver<Frame> {
         let (queue, frames) = mpsc::channel(QUEUE);
-        lock(&self.queues).insert(member, Other { address: address.to_owned(), queue });
+        lock(&self.queues).insert(member, PeerConnection { address: address.to_owned(), queue });
         frames
     }
 
@@ -266,7 +266,7 @@ impl Wire {
         other.queue.try_send(frame).is_ok()
     }
 
-    pub fn say(&self, to: u64, word: Word) -> bool {
+    pub fn say(&self, to: u64, word: ControlMessage) -> bool {
         self.send(to, Frame::Word(word))
     }
 
@@ -327,14 +327,15 @@ mod tests {
         let (founders, list, known) = (BTreeMap::new(), Vec::new(), Vec::new());
         let new = Introduction { member: 1, cluster: 9, founders, list, known };
         let queues = (mpsc::channel(1).0, mpsc::channel(1).0);
-        let wire = Wire::new((1, String::new(), address.to_string()), security, queues, new);
-        let meet = |member: u64| wire.meet(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap());
-        let others = || wire.others.borrow().keys().copied().collect::<Vec<u64>>();
+        let transport = Transport::new((1, String::new(), address.to_string()), security, queues, new);
+        let meet =
+            |member: u64| transport.meet(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap());
+        let others = || transport.others.borrow().keys().copied().collect::<Vec<u64>>();
         (1..4).for_each(meet);
         assert_eq!(others(), [2, 3]);
         // The list of the members replaces what it has met.
         let members = [1u64, 3].map(|member| (member, format!("127.0.0.1:{member}")));
-        wire.set_members(&Machine::new(members.into()));
+        transport.set_members(&StateMachine::new(members.into()));
         meet(2);
         assert_eq!(others(), [3]);
     }

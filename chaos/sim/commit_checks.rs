@@ -1,0 +1,296 @@
+//! Records the acknowledged commits and checks two rules. Only one epoch takes writes at a time
+//! (S2), and no promised commit is lost (S1).
+
+use std::time::Duration;
+
+use config::{NodeName, SynchronousMode};
+use dcs::{Epoch, Lsn, Moment, Timeline};
+
+use super::World;
+use super::injected::InjectedBug;
+use super::network::Traffic;
+use super::node::SimNode;
+use super::random::RandomPurpose;
+use super::server::Wal;
+
+/// Maximum number of unanswered commits of one client.
+const PATIENT: usize = 4;
+
+/// Commits that were acknowledged to clients.
+#[derive(Debug, Default)]
+pub struct AcknowledgedCommits {
+    /// The longest WAL histories, which together contain all acknowledged commits.
+    pub acknowledged: Vec<Wal>,
+    /// Those that must not be lost.
+    pub promised: Vec<Wal>,
+    /// True if an operator has accepted data loss.
+    pub losing: bool,
+    /// The member that the operator named last in a failover.
+    pub named: Option<NodeName>,
+    /// The newest epoch that acknowledged a write, and its leader.
+    newest: Option<(Epoch, NodeName)>,
+    /// Until this time an older epoch may still acknowledge writes, because the test broke an
+    /// assumption of the lease.
+    excused: Option<Moment>,
+    /// Set if the store lost its data or was restored from a backup: the highest timeline claimed
+    /// before.
+    pub forgot: Option<Timeline>,
+    /// True if the store was restored from a backup.
+    pub restored: bool,
+    /// A leader that could not know about a later leader.
+    ignorant: Option<NodeName>,
+    /// Number of acknowledged commits.
+    pub commits: u64,
+    /// Number of commits that an older epoch acknowledged while this was allowed.
+    pub late: u64,
+}
+
+impl AcknowledgedCommits {
+    /// True if this node may acknowledge writes in an older epoch than the other node, because it
+    /// cannot know better.
+    fn is_its_own(&self, name: &NodeName, other: &NodeName) -> bool {
+        self.restored && (name == other || self.ignorant.as_ref() == Some(name))
+    }
+}
+
+/// Adds a WAL history and removes those that it contains.
+pub fn keep(logs: &mut Vec<Wal>, log: &Wal) {
+    logs.retain(|known| !known.is_part_of(log));
+    logs.push(log.clone());
+}
+
+impl World {
+    /// Records an acknowledged commit. It must not follow a commit of a later epoch.
+    pub(super) fn told(&mut self, name: &NodeName, log: &Wal, promises: bool) {
+        self.law.commits += 1;
+        keep(&mut self.law.acknowledged, log);
+        // In pause a server runs without a lease. After the pause it may run until the daemon knows
+        // that and has stopped it.
+        let node = &self.nodes[name];
+        let pauses = node.daemon.as_ref().is_some_and(|daemon| daemon.settings.pause);
+        let rests = !self.has_lease(name) && (pauses || node.server.unwatched && self.excused());
+        if promises && !self.store.settings.pause && !rests {
+            keep(&mut self.law.promised, log);
+        }
+        let Some(epoch) = self.nodes[name].server.epoch.filter(|_| !self.store.settings.pause) else {
+            return;
+        };
+        let unwatched = self.nodes[name].knows_no_promise() || self.nodes[name].server.unwatched;
+        match &self.law.newest {
+            // The store was restored: this is the node's own older epoch, or one that it could not
+            // know to be over.
+            Some((newest, who)) if *newest > epoch && self.law.is_its_own(name, who) => {}
+            Some((newest, _)) if *newest > epoch && (self.excused() || unwatched) => {
+                self.law.late += 1;
+            }
+            Some((newest, _)) if *newest > epoch => {
+                let newest = newest.0;
+                self.broken(format!(
+                    "{name} acknowledged a write of epoch {} after one of epoch {newest}",
+                    epoch.0
+                ));
+            }
+            _ => self.law.newest = Some((epoch, name.clone())),
+        }
+    }
+
+    /// Allows writes of an older epoch for this time, because the test broke an assumption of the
+    /// lease (reliability 6.6).
+    pub(super) fn excuse(&mut self, span: Duration) {
+        let until = self.now + span;
+        self.law.excused = Some(self.law.excused.map_or(until, |before| before.max(until)));
+    }
+
+    /// Handles a new leader after the store lost its data. If no reachable node knows the old
+    /// history, commits that the new leader lacks count as lost.
+    pub(super) fn ignorance(&mut self, name: &NodeName) {
+        let Some(claimed) = self.law.forgot.filter(|claimed| self.nodes[name].known().timeline < *claimed)
+        else {
+            return;
+        };
+        let tells = |other: &&SimNode| {
+            let awake =
+                other.daemon.is_some() && other.stopped.daemon.is_none() && other.stopped.host.is_none();
+            awake && other.known().timeline >= claimed && self.passes(Traffic::Rest, name, &other.name)
+        };
+        if self.nodes.values().any(|other| tells(&other)) {
+            return;
+        }
+        self.lacks(name);
+        self.law.ignorant = Some(name.clone());
+    }
+
+    /// Removes commits that this node lacks from those that must not be lost.
+    fn lacks(&mut self, name: &NodeName) {
+        if let Some(dir) = &self.nodes[name].server.dir {
+            let wal = dir.wal.clone();
+            self.law.promised.retain(|written| written.is_part_of(&wal));
+        }
+    }
+
+    /// Handles a leader that continues after its whole host, including the clock, was suspended
+    /// while another member led. Its new commits are lost when that member returns. If the store
+    /// lost its data too, no node can detect this.
+    pub(super) fn outlives(&mut self, name: &NodeName) {
+        let Some(epoch) = self.node(name).server.outlived.take() else { return };
+        let mut others = self.nodes.values().filter(|node| node.name != *name);
+        let beyond = others.any(|other| other.known().led.is_some_and(|led| led > epoch));
+        self.node(name).server.beyond |= beyond;
+        if beyond && self.law.forgot.is_some() {
+            self.lacks(name);
+        }
+    }
+
+    /// True if the test has recently broken an assumption of the lease.
+    pub(super) fn excused(&self) -> bool {
+        self.store.settings.pause || self.law.excused.is_some_and(|until| self.now <= until)
+    }
+
+    /// Clients write to every server that accepts writes.
+    pub(super) fn clients(&mut self) {
+        if self.clients_due.is_none_or(|due| due > self.now) {
+            return;
+        }
+        self.clients_due =
+            Some(self.now + Duration::from_millis(100 + self.chances.roll(RandomPurpose::Clients, 400)));
+        for name in self.names().iter() {
+            let node = &self.nodes[name];
+            let server = &node.server;
+            let open = server.writable() && server.answers() && !server.closed && node.stopped.host.is_none();
+            if !open || server.waiting.len() >= PATIENT {
+                continue;
+            }
+            let bytes = 1 + self.chances.roll(RandomPurpose::Clients, 0x20);
+            if let Some(dir) = &mut self.node(name).server.dir {
+                dir.wal.end += bytes;
+                let wal = dir.wal.clone();
+                self.commit(name, wal);
+            }
+        }
+    }
+
+    /// Checks that the leader has every commit that was acknowledged in a synchronous mode, unless
+    /// an operator accepted data loss.
+    pub(super) fn nothing_promised_is_lost(&mut self) {
+        let settings = &self.store.settings;
+        let off = settings.synchronous_mode == SynchronousMode::Off;
+        if off {
+            self.law.promised.clear();
+        }
+        // In pause the operator decides, so this rule does not apply.
+        if settings.pause || (self.law.promised.is_empty() && !self.law.losing) {
+            return;
+        }
+        // A leader key that another process wrote for this node does not count.
+        let leading = self.nodes.values().find(|node| {
+            let epoch = node.daemon.as_ref().and_then(|daemon| daemon.held).map(|held| held.epoch);
+            node.server.writable()
+                && node.daemon.as_ref().is_some_and(|daemon| daemon.leads(node.clock.shows(self.now)))
+                && self.store.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
+        });
+        let Some(node) = leading else { return };
+        let Some(wal) = node.server.dir.as_ref().map(|dir| dir.wal.clone()) else { return };
+        let (name, asked) = (node.name.clone(), self.store.failover.is_some());
+        if self.law.losing {
+            let taken = self.store.sync.as_ref().and_then(|sync| sync.value.leader.clone());
+            // Commits that the old leader acknowledges until it stops are lost too.
+            let alone = self.nodes.values().filter(|node| node.server.writable()).count() == 1;
+            if !asked && alone && (off || taken.as_deref() == Some(name.as_str())) {
+                self.law.losing = false;
+                self.law.promised.retain(|written| written.is_part_of(&wal));
+            }
+            return;
+        }
+        if let Some(lost) = self.law.promised.iter().find(|written| !written.is_part_of(&wal)) {
+            let at = Lsn(lost.end);
+            self.broken(format!("{name} takes writes and lacks a commit at {at} that was acknowledged"));
+        }
+    }
+
+    /// Checks that enough members of the sync record have every promised commit. The quorum says how
+    /// many may lack one, because a candidate asks the others.
+    pub(super) fn candidates_have_every_commit(&mut self) {
+        let Some(sync) = self.store.sync.as_ref().map(|sync| &sync.value) else { return };
+        let is_off = self.law.losing || self.store.settings.pause || self.store.sync_is_old;
+        if self.law.promised.is_empty() || is_off {
+            return;
+        }
+        let lacks = |name: &&String| {
+            let node = self.nodes.values().find(|node| node.name.as_str() == **name);
+            let dir = node.and_then(|node| node.server.dir.as_ref());
+            // A server without usable data cannot lead, nor one that was rewound and lacks WAL.
+            let able = dir.filter(|dir| dir.marker.is_none() && dir.floor.is_none());
+            able.is_some_and(|dir| self.law.promised.iter().any(|log| !log.is_part_of(&dir.wal)))
+        };
+        let lacking: Vec<String> = sync.standbys.iter().filter(lacks).cloned().collect();
+        if lacking.len() > usize::try_from(sync.quorum).unwrap_or(usize::MAX) {
+            self.broken(format!("{} may lead and lacks an acknowledged commit", lacking.join(" and ")));
+        }
+    }
+
+    /// Checks the data loss of an asynchronous failover: the new leader may lag by at most
+    /// `maximum_lag_on_failover` behind the last published position (S3).
+    pub(super) fn loss_is_bounded(&mut self, name: &NodeName) {
+        let settings = &self.store.settings;
+        let Some(dir) = &self.nodes[name].server.dir else { return };
+        let bound = dir.wal.end.saturating_add(settings.maximum_lag_on_failover);
+        let published = self.store.status.optime.unwrap_or_default();
+        // Skip a promotion that ended after its lease: the published position belongs to a later
+        // leader.
+        let takes_over = self.store.leader.as_ref().is_some_and(|leader| leader.name == *name);
+        if takes_over
+            && published.0 > bound
+            && self.store.failover.is_none()
+            && !self.law.losing
+            && !settings.pause
+        {
+            self.broken(format!(
+                "{name} is promoted at {}, the last leader had published {published}: more than maximum_lag_on_failover",
+                Lsn(dir.wal.end)
+            ));
+        }
+    }
+
+    /// Handles a new cluster. If the store lists no other cluster and no member with data can be
+    /// asked, old commits do not count.
+    pub(super) fn begins_anew(&mut self, name: &NodeName) {
+        let tells = |node: &SimNode| {
+            let awake = node.daemon.is_some() && node.stopped.daemon.is_none() && node.stopped.host.is_none();
+            let listed = self.store.members.contains_key(&node.name);
+            awake && listed && !node.is_unfinished() && self.passes(Traffic::Rest, name, &node.name)
+        };
+        let told = self.nodes.values().any(|node| node.identity().is_some() && tells(node));
+        if !told && self.store.identities.is_empty() {
+            self.law.promised.clear();
+            self.law.acknowledged.clear();
+        }
+    }
+
+    /// Handles a data directory that an operator has replaced. Commits that only the old one had do
+    /// not count.
+    pub(super) fn loses_by_hand(&mut self) {
+        let is_left = |log: &Wal| {
+            let mut dirs = self.nodes.values().filter_map(|node| node.server.dir.as_ref());
+            dirs.any(|dir| log.is_part_of(&dir.wal))
+        };
+        self.law.promised.retain(is_left);
+    }
+
+    /// Checks before a data directory is removed that other nodes have all promised commits (S4).
+    pub(super) fn leaves_a_copy(&mut self, name: &NodeName) {
+        let elsewhere = |log: &&Wal| {
+            let mut others = self.nodes.values().filter(|node| node.name != *name);
+            others.any(|node| node.server.dir.as_ref().is_some_and(|dir| log.is_part_of(&dir.wal)))
+        };
+        let here = self.nodes[name].server.dir.as_ref().map(|dir| &dir.wal);
+        let mut held = self.law.promised.iter().filter(|log| here.is_some_and(|wal| log.is_part_of(wal)));
+        if let Some(end) = held.find(|log| !elsewhere(log)).map(|log| log.end).filter(|_| !self.law.losing) {
+            self.broken(format!("{name} gives up the last copy of an acknowledged commit at {}", Lsn(end)));
+        }
+    }
+
+    /// True if an injected fault makes commits return without waiting for standbys.
+    pub(super) fn commits_skip_standbys(&self) -> bool {
+        self.planted == Some(InjectedBug::NobodyWaits)
+    }
+}

@@ -1,0 +1,94 @@
+//! Simulated attempts to reach the leader's host (`failure_timeout`), and the removal of the key of
+//! a silent leader.
+
+use std::collections::BTreeMap;
+
+use config::NodeName;
+use coordinator::{LeaderSilence, ProcessState, Upstream};
+use dcs::{Epoch, Leader, Moment, SyncState, Versioned};
+
+use super::World;
+use super::injected::InjectedBug;
+use super::network::Traffic;
+
+/// Leaders whose key was deleted before their lease ended, and until when they may run.
+#[derive(Debug, Default)]
+pub struct ReplacedLeaders(BTreeMap<Epoch, Moment>);
+
+impl ReplacedLeaders {
+    /// True if the leader of this epoch was replaced and its lease may still be valid.
+    pub fn may_run(&self, epoch: Option<Epoch>, now: Moment) -> bool {
+        epoch.and_then(|epoch| self.0.get(&epoch)).is_some_and(|until| now <= *until)
+    }
+}
+
+impl World {
+    /// Notes for each standby if the host of its leader accepts connections.
+    pub(super) fn listen(&mut self) {
+        if self.store.settings.failure_timeout.is_zero() {
+            return;
+        }
+        for name in self.names().iter() {
+            let node = &self.nodes[name];
+            let Some(daemon) = &node.daemon else { continue };
+            let key = daemon.view.as_ref().and_then(|view| view.leader.as_ref()).map(|key| &key.name);
+            let other = key.filter(|leader| *leader != name);
+            let leader = other.or(daemon.silence.as_ref().map(|silence| &silence.leader)).cloned();
+            let stands = node.stopped.host.is_some() || node.stopped.daemon.is_some();
+            let heard = |leader: &NodeName| !node.mishears && self.accepts(name, leader);
+            let silent = leader.filter(|leader| !stands && !node.server.writable() && !heard(leader));
+            if silent.is_none() && daemon.silence.is_none() {
+                continue;
+            }
+            let local = self.clock(name);
+            let before = self.daemon(name).silence.take();
+            self.daemon(name).silence = silent.map(|leader| {
+                let since =
+                    before.filter(|before| before.leader == leader).map_or(local, |before| before.since);
+                LeaderSilence { leader, since }
+            });
+        }
+    }
+
+    /// True if the host accepts a connection to its REST API or to its Postgres. A stopped process
+    /// does not matter, because the kernel accepts connections.
+    fn accepts(&self, name: &NodeName, leader: &NodeName) -> bool {
+        let Some(node) = self.nodes.get(leader) else { return false };
+        let rest = node.daemon.is_some() && self.passes(Traffic::Rest, name, leader);
+        rest || node.server.process == ProcessState::Postmaster && self.passes(Traffic::Wal, name, leader)
+    }
+
+    /// An injected fault: a standby replicates from the replaced leader again.
+    pub(super) fn returns_to_old_leader(&mut self, name: &NodeName) {
+        let old = self
+            .nodes
+            .values()
+            .find(|node| self.replaced.0.contains_key(&node.server.epoch.unwrap_or_default()));
+        let Some(old) = old.map(|node| node.name.clone()).filter(|old| old != name) else { return };
+        let upstream = Upstream { member: Some(old.clone()), host: old.to_string(), port: 5432, slot: None };
+        self.node(name).server.upstream = Some(upstream);
+    }
+
+    /// Deletes the leader key, if it and the sync record are still as the node saw them.
+    pub(super) fn remove_leader(
+        &mut self,
+        name: &NodeName,
+        leader: &Leader,
+        sync: &Versioned<SyncState>,
+    ) -> Result<(), String> {
+        let known = self.asks(name, true)?;
+        let found = self.store.sync.as_ref().map(|sync| sync.revision);
+        let same = found == Some(sync.revision) || self.planted == Some(InjectedBug::RecordNotCompared);
+        if self.store.leader.as_ref() != Some(leader) || !same {
+            return Err("another node changed the records".to_owned());
+        }
+        self.store.leader = None;
+        let revision = self.store.commit();
+        if let Some(sync) = &mut self.store.sync {
+            sync.revision = revision;
+        }
+        let until = self.now + self.store.longest();
+        self.replaced.0.insert(leader.epoch, until);
+        if known { Ok(()) } else { Err("the store did not answer in time".to_owned()) }
+    }
+}

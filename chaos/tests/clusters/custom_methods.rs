@@ -1,0 +1,385 @@
+//! Custom methods for data directories: a new cluster from a backup, point-in-time recovery, and
+//! replicas.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use serde_json::json;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Creates a directory that the user of every node can write to.
+pub fn shared(cluster: &Cluster, name: &str) -> PathBuf {
+    let path = cluster.dir().join(name);
+    std::fs::create_dir(&path).unwrap();
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
+    path
+}
+
+fn data(node: &ClusterNode) -> PathBuf {
+    node.dir.join("data")
+}
+
+pub fn script(node: &ClusterNode, name: &str, body: &str) -> String {
+    let path = node.dir.join(name);
+    std::fs::write(&path, format!("set -e\n{body}\n")).unwrap();
+    format!("sh {}", path.display())
+}
+
+/// The command for a base backup, as an operator would write it.
+pub fn backup_of(cluster: &Cluster, leader: &ClusterNode, into: &Path) -> String {
+    let (address, password) = (leader.postgres, chaos::cluster::spec::REPLICATION_PASSWORD);
+    format!(
+        "PGPASSWORD={password} {} -h {} -p {} -U replicator -D {} -c fast",
+        cluster.tools.postgres.join("pg_basebackup").display(),
+        address.ip(),
+        address.port(),
+        into.display()
+    )
+}
+
+/// Runs a shell command as the user that runs Postgres.
+pub async fn as_operator(line: &str) {
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", line]).current_dir("/");
+    chaos::cluster::user::RunAs::choose().unwrap().apply(&mut shell);
+    chaos::cluster::process::run(shell, PATIENCE).await.unwrap();
+}
+
+/// A backup and a WAL archive of an old cluster. Row 1 is in the backup, row 2 was written before
+/// the restore point `here`, and row 3 after it.
+struct OldClusterBackup {
+    cluster: Cluster,
+    archive: PathBuf,
+    backup: PathBuf,
+    identity: String,
+}
+
+async fn remains() -> OldClusterBackup {
+    let old = Cluster::in_slot(Spec::new(HaProgram::tested(), 1)).await.unwrap();
+    let archive = shared(&old, "archive");
+    let source = &old.nodes[0];
+    let archiving =
+        json!({"archive_mode": "on", "archive_command": format!("cp %p {}/%f", archive.display())});
+    source.edit(&json!({"postgresql": {"parameters": archiving}})).unwrap();
+    source.start().unwrap();
+    old.wait_healthy(PATIENCE).await.unwrap();
+    source.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
+    let backup = shared(&old, "backup").join("base");
+    let make = format!("{} -X none && chmod -R a+rX {}", backup_of(&old, source, &backup), backup.display());
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &make]);
+    chaos::cluster::process::run(shell, PATIENCE).await.unwrap();
+    source.sql("insert into kept values (2)").await.unwrap();
+    source.sql("select pg_create_restore_point('here')").await.unwrap();
+    source.sql("insert into kept values (3)").await.unwrap();
+    let last = source.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
+    let archived = until(PATIENCE, "the archive", async || {
+        let sql = format!("select last_archived_wal >= '{last}' from pg_stat_archiver");
+        Ok((source.cell(&sql).await? == "t").then_some(()))
+    });
+    old.explain(archived.await).unwrap();
+    let identity = source.cell("select system_identifier from pg_control_system()").await.unwrap();
+    source.stop(PATIENCE).await.unwrap();
+    OldClusterBackup { cluster: old, archive, backup, identity }
+}
+
+/// A custom bootstrap method gets `--scope`, `--datadir` and the operator's arguments (P190). With
+/// `recovery_conf` it recovers to a point in time, and then the node leads with the configured
+/// passwords (P191).
+#[tokio::test]
+async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
+    let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
+    let new = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
+    let [n1, n2] = &new.nodes[..] else { panic!("two nodes") };
+    let arguments = n1.dir.join("arguments.txt");
+    let seen = n1.dir.join("seen");
+    let restore = format!(
+        "until test -e {}; do sleep 0.1; done\necho \"$@\" > {}\nfor word; do case $word in --datadir=*) to=${{word#--datadir=}};; --from=*) from=${{word#--from=}};; esac; done\n\
+         cp -R \"$from\" \"$to\"\nchmod 700 \"$to\"",
+        seen.display(),
+        arguments.display()
+    );
+    n1.edit(&json!({"bootstrap": {
+        "method": "restore",
+        "restore": {
+            "command": script(n1, "restore.sh", &restore),
+            "from": backup,
+            "recovery_conf": {
+                "restore_command": format!("cp {}/%f %p", archive.display()),
+                "recovery_target_name": "here",
+                "recovery_target_action": "promote",
+            },
+        },
+    }}))
+    .unwrap();
+    n1.start().unwrap();
+    let shown = until(PATIENCE, "its state", async || {
+        let told = n1.get("/patroni").await.ok().map(|answer| answer.body);
+        Ok(told.filter(|body| body.contains("\"running custom bootstrap script\"")))
+    });
+    new.explain(shown.await).unwrap();
+    std::fs::write(&seen, "").unwrap();
+    // Before the final server runs, no client can connect, not even the superuser.
+    let since = "select pg_postmaster_start_time()";
+    let first = until(PATIENCE, "the first client", async || Ok(n1.cell(since).await.ok())).await;
+    let first = new.explain(first).unwrap();
+    new.explain(new.wait_leader(&[], PATIENCE).await).unwrap();
+    let leads =
+        until(
+            PATIENCE,
+            "the restored primary",
+            async || Ok((n1.code("/primary").await == 200).then_some(())),
+        );
+    new.explain(leads.await).unwrap();
+    assert_eq!(n1.cell(since).await.unwrap(), first);
+    let words = std::fs::read_to_string(&arguments).unwrap();
+    let wanted = format!("--scope=demo --datadir={} --from={}", data(n1).display(), backup.display());
+    assert_eq!(words.trim(), wanted);
+    assert_eq!(n1.cell("select string_agg(id::text, ',' order by id) from kept").await.unwrap(), "1,2");
+    assert_eq!(n1.cell("select system_identifier from pg_control_system()").await.unwrap(), identity);
+    assert_eq!(n1.cell("show hot_standby").await.unwrap(), "on");
+    assert_eq!(n1.timeline().await.unwrap(), 2);
+    let initialize = new.store.get(&new.key("initialize")).await.unwrap().unwrap();
+    assert_eq!(initialize.value, identity);
+    n2.start().unwrap();
+    new.explain(new.wait_healthy(PATIENCE).await).unwrap();
+}
+
+/// With `keep_existing_recovery_conf` the recovery uses the settings that the restore tool has
+/// written (P191).
+#[tokio::test]
+async fn recovery_settings_of_a_restore_tool_are_kept() {
+    let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
+    let new = Cluster::in_slot(Spec::new(HaProgram::tested(), 1)).await.unwrap();
+    let node = &new.nodes[0];
+    let restore = format!(
+        "for word; do case $word in --datadir=*) to=${{word#--datadir=}};; esac; done\n\
+         cp -R {} \"$to\"\nchmod 700 \"$to\"\ntouch \"$to/recovery.signal\"\ncat >> \"$to/postgresql.auto.conf\" <<'end'\n\
+         restore_command = 'cp {}/%f %p'\nrecovery_target_name = 'here'\nrecovery_target_action = 'promote'\nend",
+        backup.display(),
+        archive.display()
+    );
+    node.edit(&json!({"bootstrap": {
+        "method": "restore",
+        "restore": {"command": script(node, "restore.sh", &restore), "keep_existing_recovery_conf": true},
+    }}))
+    .unwrap();
+    node.start().unwrap();
+    let leads = until(PATIENCE, "the restored primary", async || {
+        Ok((node.code("/primary").await == 200).then_some(()))
+    });
+    new.explain(leads.await).unwrap();
+    assert_eq!(node.cell("select string_agg(id::text, ',' order by id) from kept").await.unwrap(), "1,2");
+    assert_eq!(node.cell("select system_identifier from pg_control_system()").await.unwrap(), identity);
+}
+
+/// An operator has restored a backup by hand. The server recovers with the tool's settings before
+/// it leads. At the target it pauses, because that is the default of Postgres, and can be read.
+#[tokio::test]
+async fn a_backup_restored_by_hand_recovers_before_it_leads() {
+    let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
+    let new = Cluster::in_slot(Spec::new(HaProgram::tested(), 1)).await.unwrap();
+    let node = &new.nodes[0];
+    let (to, from, archive) = (data(node), backup.display(), archive.display());
+    let to = to.display();
+    as_operator(&format!(
+        "cp -R {from} {to} && chmod 700 {to} && touch {to}/recovery.signal && cat >> {to}/postgresql.auto.conf <<'end'\n\
+         restore_command = 'cp {archive}/%f %p'\nrecovery_target_name = 'here'\nend"
+    ))
+    .await;
+    node.start().unwrap();
+    let paused = until(PATIENCE, "the pause", async || {
+        Ok(node.log().contains("paused at its recovery target").then_some(()))
+    });
+    new.explain(paused.await).unwrap();
+    let psql = format!(
+        "{} -X -h {} -p {} -U postgres -Atqc",
+        new.tools.postgres.join("psql").display(),
+        node.dir.display(),
+        node.postgres.port()
+    );
+    as_operator(&format!("test $({psql} 'select count(*) from kept' postgres) = 2")).await;
+    as_operator(&format!("{psql} 'select pg_wal_replay_resume()' postgres")).await;
+    let leads = until(PATIENCE, "the restored primary", async || {
+        Ok((node.code("/primary").await == 200).then_some(()))
+    });
+    new.explain(leads.await).unwrap();
+    assert_eq!(node.cell("select string_agg(id::text, ',' order by id) from kept").await.unwrap(), "1,2");
+    assert_eq!(node.cell("select system_identifier from pg_control_system()").await.unwrap(), identity);
+}
+
+/// If the bootstrap method fails, the node deletes the `initialize` key and exits with 1. The
+/// incomplete directory is not started (P194).
+#[tokio::test]
+async fn a_failing_bootstrap_method_leaves_no_cluster() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let half = script(
+        node,
+        "half.sh",
+        "mkdir -p \"${2#--datadir=}\"\necho 15 > \"${2#--datadir=}/PG_VERSION\"\nexit 7",
+    );
+    node.edit(&json!({"bootstrap": {"method": "half", "half": {"command": half}}})).unwrap();
+    node.start().unwrap();
+    assert_eq!(node.wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert!(cluster.store.get(&cluster.key("initialize")).await.unwrap().is_none());
+    assert!(node.log().contains("the bootstrap method half failed"), "{}", node.log());
+}
+
+/// The methods are tried in order, and files of a failed one do not disturb the next (P197). With
+/// `no_params` a command gets only its own arguments (P199).
+#[tokio::test]
+async fn a_replica_is_made_by_the_first_method_that_succeeds() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 3)).await.unwrap();
+    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+    n1.start().unwrap();
+    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    for node in [n2, n3] {
+        let said = node.dir.join("said.txt");
+        let (said, data) = (said.display(), data(node).display().to_string());
+        let fails =
+            format!("echo \"fails $@\" >> {said}\nmkdir -p {data}\necho 15 > {data}/PG_VERSION\nexit 1");
+        let copy = backup_of(&cluster, n1, Path::new(&data));
+        let copies = format!("echo \"copies $@\" >> {said}\n{copy} -X stream");
+        node.edit(&json!({"postgresql": {
+            "create_replica_methods": if node.name == "n2" { json!(["fails", "copies"]) } else { json!(["fails", "basebackup"]) },
+            "fails": {"command": script(node, "fails.sh", &fails), "speed": "high"},
+            "copies": {"command": script(node, "copies.sh", &copies), "no_params": true, "keep_data": true, "only": "this"},
+        }}))
+        .unwrap();
+        node.start().unwrap();
+    }
+    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    let said = |node: &ClusterNode| std::fs::read_to_string(node.dir.join("said.txt")).unwrap();
+    let lines = said(n2);
+    let (first, second) = lines.trim().split_once('\n').unwrap();
+    assert!(first.starts_with("fails --speed=high --scope=demo --role=replica --datadir="), "{lines}");
+    assert!(
+        first.contains(" --connstring=") && !first.contains(chaos::cluster::spec::REPLICATION_PASSWORD),
+        "{lines}"
+    );
+    assert_eq!(second, "copies --only=this");
+    assert_eq!(said(n3).lines().count(), 1);
+    cluster.wait_log(n2, "replica has been created using copies", PATIENCE).await.unwrap();
+    cluster.wait_log(n3, "replica has been created using basebackup", PATIENCE).await.unwrap();
+}
+
+/// A method with `no_leader` creates a replica without a leader and without a connection string.
+/// This replica may then lead (P198). A reinitialization with `from_leader` always uses
+/// `pg_basebackup` (P197).
+#[tokio::test]
+async fn a_replica_is_restored_without_a_leader() {
+    // The backup ends with a full WAL segment, so a larger lag must be allowed.
+    let lag = json!({"maximum_lag_on_failover": 64_000_000});
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 3).dcs(&lag)).await.unwrap();
+    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+    n1.start().unwrap();
+    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    let writable =
+        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
+    cluster.explain(writable.await).unwrap();
+    n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
+    let backup = shared(&cluster, "backup").join("base");
+    let make =
+        format!("{} -X stream && chmod -R a+rX {}", backup_of(&cluster, n1, &backup), backup.display());
+    as_operator(&make).await;
+    assert_eq!(n1.stop(PATIENCE).await.unwrap(), Some(0));
+
+    let said = n2.dir.join("said.txt");
+    let restore = format!(
+        "echo \"$@\" >> {}\ncp -R {} {}\nchmod 700 {}",
+        said.display(),
+        backup.display(),
+        data(n2).display(),
+        data(n2).display()
+    );
+    n2.edit(&json!({"postgresql": {
+        "create_replica_methods": ["basebackup", "restore"],
+        "restore": {"command": script(n2, "restore.sh", &restore), "no_leader": true},
+    }}))
+    .unwrap();
+    n2.start().unwrap();
+    let leads =
+        until(PATIENCE, "the restored leader", async || Ok((n2.code("/primary").await == 200).then_some(())));
+    cluster.explain(leads.await).unwrap();
+    assert_eq!(n2.cell("select count(*) from kept").await.unwrap(), "1");
+    let words = || std::fs::read_to_string(&said).unwrap();
+    assert!(words().trim().ends_with(" --connstring="), "{}", words());
+
+    n3.edit(&json!({"postgresql": {
+        "create_replica_methods": ["fails", "basebackup"],
+        "fails": {"command": script(n3, "fails.sh", &format!("date >> {}\nexit 1", n3.dir.join("tried").display()))},
+    }}))
+    .unwrap();
+    n3.start().unwrap();
+    cluster.explain(cluster.wait_streaming(n3, n2, PATIENCE).await).unwrap();
+    let tried = || std::fs::read_to_string(n3.dir.join("tried")).unwrap().lines().count();
+    assert_eq!(tried(), 1);
+    n3.reinitialize(&json!({"from_leader": true})).await.unwrap();
+    let copied = until(PATIENCE, "the new copy", async || {
+        Ok(n3.log().contains("a new copy has taken the place of the data directory").then_some(()))
+    });
+    cluster.explain(copied.await).unwrap();
+    cluster.explain(cluster.wait_streaming(n3, n2, PATIENCE).await).unwrap();
+    assert_eq!(tried(), 1);
+}
+
+/// pgBackRest archives WAL, makes a backup, and creates a replica from both, as its users configure
+/// it with Patroni. After a switchover the new leader archives too.
+#[tokio::test]
+async fn pgbackrest_archives_and_makes_replicas() {
+    let program = chaos::cluster::setup::pgbackrest().unwrap();
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
+    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
+    let root = shared(&cluster, "pgbackrest");
+    let file = root.join("pgbackrest.conf");
+    let place = root.display();
+    let text = format!(
+        "[global]\nrepo1-path={place}/repo\nlog-path={place}/log\nlock-path={place}/lock\nspool-path={place}/spool\nstart-fast=y\n\
+         [demo]\npg1-path={}\npg1-socket-path={}\npg1-port={}\npg1-user=postgres\n",
+        data(n1).display(),
+        n1.dir.display(),
+        n1.postgres.port()
+    );
+    std::fs::write(&file, text).unwrap();
+    as_operator(&format!("mkdir {place}/repo {place}/log {place}/lock {place}/spool")).await;
+    let call = |node: &ClusterNode| {
+        let (program, data) = (program.display(), data(node).display().to_string());
+        format!("{program} --config={} --stanza=demo --pg1-path={data}", file.display())
+    };
+    for node in [n1, n2] {
+        node.edit(&json!({"postgresql": {
+            "create_replica_methods": ["pgbackrest", "basebackup"],
+            "pgbackrest": {"command": format!("{} --delta restore", call(node)), "keep_data": true, "no_params": true},
+            "parameters": {"archive_mode": "on", "archive_command": format!("{} archive-push %p", call(node))},
+            "recovery_conf": {"restore_command": format!("{} archive-get %f %p", call(node))},
+        }}))
+        .unwrap();
+    }
+    n1.start().unwrap();
+    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    let writable =
+        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
+    cluster.explain(writable.await).unwrap();
+    as_operator(&format!("{} stanza-create", call(n1))).await;
+    n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
+    as_operator(&format!("{} --type=full backup", call(n1))).await;
+    n1.sql("insert into kept values (2)").await.unwrap();
+
+    n2.start().unwrap();
+    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    assert!(n2.log().contains("replica has been created using pgbackrest"), "{}", n2.log());
+    cluster.wait_answer(n2, "select count(*) from kept", "2", PATIENCE).await.unwrap();
+
+    cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
+    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    let last = n2.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
+    let archived = until(PATIENCE, "the archive of the new leader", async || {
+        let sql = format!("select last_archived_wal >= '{last}' from pg_stat_archiver");
+        Ok((n2.cell(&sql).await? == "t").then_some(()))
+    });
+    cluster.explain(archived.await).unwrap();
+}

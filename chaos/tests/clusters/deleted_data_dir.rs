@@ -1,0 +1,135 @@
+//! A data directory is deleted under its running server. The daemon notices it at once, saves the
+//! files that are still open, and hands over the lead. It does not replace the remaining files.
+
+use std::process::Command;
+use std::time::Duration;
+
+use chaos::cluster::process;
+use chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const ALARM: &str = "something deletes this data directory";
+
+/// A file next to the data directory with this suffix.
+fn beside(node: &ClusterNode, suffix: &str) -> std::path::PathBuf {
+    node.data().with_file_name(format!("data{suffix}"))
+}
+
+async fn removed(node: &ClusterNode, what: &str) -> anyhow::Result<()> {
+    let mut rm = Command::new("/bin/rm");
+    rm.arg("-rf").arg(node.data().join(what));
+    // Postgres may still write to the directory, so rm can fail.
+    process::end_of(rm, PATIENCE).await?;
+    Ok(())
+}
+
+async fn told_once(node: &ClusterNode) -> anyhow::Result<()> {
+    until(PATIENCE, "the alarm", async || Ok(node.log().contains(ALARM).then_some(()))).await?;
+    anyhow::ensure!(node.log().matches(ALARM).count() == 1, "told more than once");
+    Ok(())
+}
+
+/// Only `PG_VERSION` is deleted. The server still works, so only the daemon's check can notice it.
+async fn one_file(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()> {
+    removed(leader, "PG_VERSION").await?;
+    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
+    told_once(leader).await?;
+    let waits = until(PATIENCE, "a node that waits for people", async || {
+        let said = "PG_VERSION was removed under the running primary: nothing is written over";
+        Ok(leader.log().contains(said).then_some(()))
+    });
+    waits.await?;
+    anyhow::ensure!(leader.postmaster().is_none() && !leader.data().join("PG_VERSION").exists());
+    // An operator restores the saved file, and the node continues by itself.
+    let mut copy = Command::new("cp");
+    copy.arg("-p").arg(beside(leader, ".vanished-PG_VERSION")).arg(leader.data().join("PG_VERSION"));
+    process::run(copy, PATIENCE).await?;
+    cluster.wait_streaming(leader, next, PATIENCE).await?;
+    cluster.wait_healthy(PATIENCE).await?;
+    let clear = async || Ok((!beside(leader, ".vanished").exists()).then_some(()));
+    until(PATIENCE, "the mark to go", clear).await
+}
+
+/// The whole directory is deleted.
+async fn everything(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()> {
+    let control = std::fs::read(leader.data().join("global/pg_control"))?;
+    let alarms = leader.log().matches(ALARM).count();
+    removed(leader, "").await?;
+    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
+    let told = until(PATIENCE, "one more alarm", async || {
+        Ok((leader.log().matches(ALARM).count() == alarms + 1).then_some(()))
+    });
+    told.await?;
+    let saved = std::fs::read(beside(leader, ".vanished-pg_control"))?;
+    anyhow::ensure!(saved.len() == control.len() && saved[..8] == control[..8], "another control file");
+    let waits = until(PATIENCE, "a node that waits for people", async || {
+        let why = leader.get("/why").await?.body;
+        Ok(why.contains("was removed under the running primary").then_some(()))
+    });
+    waits.await?;
+    anyhow::ensure!(
+        !leader.data().join("global/pg_control").exists(),
+        "something was made over the evidence"
+    );
+    // An operator moves the rest aside and requests a reinitialization.
+    leader.stop(PATIENCE).await?;
+    if leader.data().exists() {
+        #[allow(clippy::disallowed_methods, reason = "the test plays the operator")]
+        std::fs::rename(leader.data(), leader.dir.join("left"))?;
+    }
+    leader.start()?;
+    let asked = until(PATIENCE, "a new copy that was asked for", async || {
+        Ok((leader.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
+    });
+    asked.await?;
+    cluster.wait_streaming(leader, next, PATIENCE).await?;
+    cluster.wait_healthy(PATIENCE).await?;
+    Ok(())
+}
+
+/// The leader, as soon as the sync key names a standby that may take over.
+async fn backed(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
+    until(PATIENCE, "a leader and its synchronous standby", async || {
+        let Some(leader) = cluster.leader().await else { return Ok(None) };
+        let record = cluster.store.get(&cluster.key("sync")).await?;
+        let record: Value = record.and_then(|key| serde_json::from_str(&key.value).ok()).unwrap_or_default();
+        let named = record["leader"] == leader.name.as_str() && record["sync_standby"].is_string();
+        Ok(named.then_some(leader))
+    })
+    .await
+}
+
+async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await?;
+    until(PATIENCE, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
+    one_file(cluster, backed(cluster).await?).await?;
+    everything(cluster, backed(cluster).await?).await?;
+    let verdict = workload.verdict(cluster.roles().await?.0.postgres).await?;
+    anyhow::ensure!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_directory_that_vanishes_under_a_running_leader_is_noticed_at_once() {
+    // Commits wait for a standby, so that no acknowledged row may be lost.
+    let cluster = Cluster::healthy(Spec::matriarch(3).dcs(&json!({"synchronous_mode": true}))).await.unwrap();
+    cluster.explain(pulled(&cluster).await).unwrap();
+}
+
+/// The control file of a running primary is overwritten. A checkpoint writes it again. The daemon
+/// must not stop the server, because it might not start again.
+#[tokio::test]
+async fn a_control_file_that_is_written_over_is_written_anew() {
+    let cluster = crate::THREE.lend().await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    let (file, postmaster) = (leader.data().join("global/pg_control"), leader.postmaster());
+    let head = || std::fs::read(&file).map(|bytes| bytes[..12].to_vec());
+    let before = head().unwrap();
+    let mut over = std::fs::OpenOptions::new().write(true).open(&file).unwrap();
+    std::io::Write::write_all(&mut over, &[0; 512]).unwrap();
+    let anew = until(PATIENCE, "the control file", async || Ok((head()? == before).then_some(())));
+    cluster.explain(anew.await).unwrap();
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(leader.postmaster(), postmaster, "{}", cluster.report());
+}

@@ -1,0 +1,299 @@
+//! Daemons that the embedded store refuses as members. They log one clear message, the cluster is
+//! not disturbed, and after the correction they are members again. Also tests members with
+//! certificates.
+//! Most tests share one cluster and start a replica with a mistake.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chaos::cluster::embedded::store_members;
+use chaos::cluster::spec::{STORE_PASSWORD, store_address};
+use chaos::cluster::user::RunAs;
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
+
+/// The log lines after `before`.
+fn said_since(node: &ClusterNode, before: &str) -> String {
+    node.log().strip_prefix(before).unwrap_or_default().to_owned()
+}
+
+/// A replica whose configuration matriarchctl does not use.
+async fn victim(cluster: &Cluster) -> &ClusterNode {
+    let (_, replicas) = cluster.roles().await.unwrap();
+    replicas.into_iter().find(|replica| replica.name != "n1").unwrap()
+}
+
+/// Waits until `outside` of the three members are unreachable. This takes a moment after a member
+/// has stopped.
+async fn wait_outside(cluster: &Cluster, outside: usize) {
+    let what = format!("{outside} of 3 members of the store outside");
+    let seen = until(PATIENCE, &what, async || {
+        let seen = store_members(cluster).await?;
+        let silent = seen.iter().filter(|member| member["State"] != "reachable").count();
+        Ok(((seen.len(), silent) == (3, outside)).then_some(()))
+    });
+    cluster.explain(seen.await).unwrap();
+}
+
+/// Stops a replica, runs `spoil` and starts it. It must log all `words` in one line, while the
+/// leader runs on under writes. After `mend` it must be a member and a replica again.
+async fn stays_outside(
+    words: &[&str],
+    spoil: impl AsyncFnOnce(&Cluster, &ClusterNode),
+    mend: impl AsyncFnOnce(&ClusterNode),
+) {
+    outside_of(&CLUSTER.lend().await.unwrap(), words, spoil, mend).await;
+}
+
+async fn outside_of(
+    cluster: &Cluster,
+    words: &[&str],
+    spoil: impl AsyncFnOnce(&Cluster, &ClusterNode),
+    mend: impl AsyncFnOnce(&ClusterNode),
+) {
+    let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    let (node, postmaster) = (victim(cluster).await, leader.postmaster());
+    node.stop(PATIENCE).await.unwrap();
+    let before = node.log();
+    spoil(cluster, node).await;
+    node.start().unwrap();
+    let what = format!("{} to say {words:?}", node.name);
+    let said = until(PATIENCE, &what, async || {
+        let said = said_since(node, &before);
+        Ok(said.lines().any(|line| words.iter().all(|word| line.contains(word))).then_some(said))
+    });
+    let said = cluster.explain(said.await).unwrap();
+    assert!(
+        !said.contains("panicked") && !said.contains(STORE_PASSWORD) && !said.contains("guess"),
+        "{said}"
+    );
+    wait_outside(cluster, 1).await;
+    assert_ne!(node.code("/primary").await, 200);
+    node.stop(PATIENCE).await.unwrap();
+    mend(node).await;
+    node.start().unwrap();
+    nothing_is_lost(cluster, workload).await.unwrap();
+    assert_eq!(leader.postmaster(), postmaster, "the leader was disturbed");
+    wait_outside(cluster, 0).await;
+}
+
+#[allow(clippy::disallowed_methods, reason = "directories of the wrong disk: the test plays the operator")]
+fn rename(from: &Path, to: &Path) {
+    std::fs::rename(from, to).unwrap();
+}
+
+/// Copies a directory and keeps its owner.
+fn copy(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.unwrap().success());
+}
+
+/// With a wrong password the daemon logs which setting to correct.
+#[tokio::test]
+async fn a_wrong_password_is_told() {
+    let spoil =
+        async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": "guess"}})).unwrap();
+    let mend = async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
+    stays_outside(&["does not know the password of the embedded store (raft.password)"], spoil, mend).await;
+}
+
+/// The daemon has no password, but the other members have one.
+#[tokio::test]
+async fn a_missing_password_is_told() {
+    let spoil =
+        async |_: &Cluster, node: &ClusterNode| node.edit(&json!({"raft": {"password": null}})).unwrap();
+    let mend = async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
+    stays_outside(
+        &["it has a password of the embedded store (raft.password) and this program has none"],
+        spoil,
+        mend,
+    )
+    .await;
+}
+
+/// The directory is a copy of another member's directory.
+#[tokio::test]
+async fn the_identity_of_another_member_is_refused() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (_, replicas) = cluster.roles().await.unwrap();
+    let name = victim(&cluster).await.name.clone();
+    let other = replicas.into_iter().find(|replica| replica.name != name).unwrap();
+    // Stop the member first. A copy of changing files would be damaged, which is a different fault.
+    other.stop(PATIENCE).await.unwrap();
+    let copied = cluster.dir().join("copied");
+    copy(&other.dir.join("raft"), &copied);
+    other.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    let spoil = async |_: &Cluster, node: &ClusterNode| {
+        rename(&node.dir.join("raft"), &node.dir.join("own"));
+        rename(&copied, &node.dir.join("raft"));
+    };
+    let mend = async |node: &ClusterNode| {
+        rename(&node.dir.join("raft"), &node.dir.join("copied"));
+        rename(&node.dir.join("own"), &node.dir.join("raft"));
+    };
+    outside_of(&cluster, &["its data_dir is a copy", "empty"], spoil, mend).await;
+}
+
+/// The directory belongs to a member of another store (F93).
+#[tokio::test]
+async fn a_member_of_another_store_is_refused() {
+    let stranger = Cluster::healthy(Spec::embedded(1)).await.unwrap();
+    stranger.nodes[0].stop(PATIENCE).await.unwrap();
+    let foreign = stranger.nodes[0].dir.join("raft");
+    let spoil = async |_: &Cluster, node: &ClusterNode| {
+        rename(&node.dir.join("raft"), &node.dir.join("own"));
+        copy(&foreign, &node.dir.join("raft"));
+    };
+    let mend = async |node: &ClusterNode| {
+        rename(&node.dir.join("raft"), &node.dir.join("foreign"));
+        rename(&node.dir.join("own"), &node.dir.join("raft"));
+    };
+    stays_outside(&["belongs to another embedded store", "never joined"], spoil, mend).await;
+}
+
+/// Without password and certificates the store may listen only on loopback addresses.
+#[tokio::test]
+async fn an_open_store_listens_on_loopback_only() {
+    let cluster = Cluster::in_slot(Spec::embedded(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
+    node.edit(&json!({"raft": {"password": null, "bind_addr": format!("0.0.0.0:{port}")}})).unwrap();
+    node.start().unwrap();
+    let status = node.wait_end(PATIENCE).await.unwrap();
+    let log = node.log();
+    assert_eq!(status, Some(1), "{log}");
+    assert!(
+        log.contains("without authentication: write raft.password, or raft.cacert, cert and key"),
+        "{log}"
+    );
+    assert!(!node.data().exists() && !log.contains("panicked"), "{log}");
+    node.edit(&json!({"raft": {"bind_addr": null}})).unwrap();
+    node.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// A second daemon with the same directory or address of the store exits and names the conflict.
+#[tokio::test]
+async fn a_second_daemon_of_a_member_is_refused() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    let postmaster = leader.postmaster();
+    let text = std::fs::read_to_string(leader.file()).unwrap();
+    let mut tree: Value = serde_saphyr::from_str(&text).unwrap();
+    let at = |port: u16| format!("{}:{port}", cluster.net().address(99));
+    let elsewhere = json!({
+        "name": "second",
+        "restapi": {"listen": at(8008), "connect_address": at(8008)},
+        "postgresql": {
+            "listen": at(5432),
+            "connect_address": at(5432),
+            "data_dir": cluster.dir().join("second/data"),
+        },
+    });
+    chaos::cluster::spec::merge(&mut tree, &elsewhere);
+    let exe = cluster.binary("matriarch");
+    let dir = cluster.dir().join("second");
+    let second = ClusterNode::prepare(&tree, leader.program, exe, dir, &RunAs::choose().unwrap()).unwrap();
+    second.start().unwrap();
+    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1), "{}", second.log());
+    assert!(second.log().contains("cannot listen at"), "{}", second.log());
+
+    second.edit(&json!({"raft": {"self_addr": at(2222)}})).unwrap();
+    second.start().unwrap();
+    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1), "{}", second.log());
+    let log = second.log();
+    assert!(
+        log.contains(&leader.dir.join("raft").display().to_string()) && !log.contains("panicked"),
+        "{log}"
+    );
+    assert_eq!(leader.postmaster(), postmaster);
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// The certificate and key of a certificate authority.
+struct MemberCa {
+    cert: rcgen::Certificate,
+    key: rcgen::KeyPair,
+}
+
+impl MemberCa {
+    fn params() -> rcgen::CertificateParams {
+        let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params
+    }
+
+    fn new() -> Self {
+        let key = rcgen::KeyPair::generate().unwrap();
+        Self { cert: Self::params().self_signed(&key).unwrap(), key }
+    }
+
+    /// Issues a certificate for a member at `host`. Returns the files of the certificate and the
+    /// key.
+    fn issue(&self, node: &ClusterNode, host: &str) -> [PathBuf; 2] {
+        use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(vec![host.to_owned()]).unwrap();
+        params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        let cert = params.signed_by(&key, &rcgen::Issuer::new(Self::params(), &self.key)).unwrap();
+        let name = dcs::Moment::now().0;
+        [("crt", cert.pem()), ("key", key.serialize_pem())]
+            .map(|(kind, text)| place(node, &format!("{name}.{kind}"), &text))
+    }
+}
+
+fn place(node: &ClusterNode, name: &str, text: &str) -> PathBuf {
+    let file = node.dir.join(name);
+    std::fs::write(&file, text).unwrap();
+    RunAs::choose().unwrap().own(&file).unwrap();
+    file
+}
+
+/// Members with certificates instead of a password can fail over and answer matriarchctl. A member
+/// with a certificate of another authority is refused and logs the reason.
+#[tokio::test]
+async fn members_verify_each_others_certificates() {
+    let cluster = Cluster::in_slot(Spec::embedded(3)).await.unwrap();
+    let authority = MemberCa::new();
+    for (index, node) in (0u8..).zip(&cluster.nodes) {
+        let address = store_address(index, cluster.net());
+        let [cert, key] = authority.issue(node, address.rsplit_once(':').unwrap().0);
+        let cacert = place(node, "ca.crt", &authority.cert.pem());
+        node.edit(&json!({"raft": {"password": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
+        node.start().unwrap();
+    }
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    leader.kill();
+    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+
+    // The old leader returns with a certificate of another authority.
+    let index = (0u8..).zip(&cluster.nodes).find(|(_, node)| node.name == leader.name).unwrap().0;
+    let host = cluster.net().address(11 + index).to_string();
+    let before = leader.log();
+    let own: Value = serde_saphyr::from_str(&std::fs::read_to_string(leader.file()).unwrap()).unwrap();
+    let [cert, key] = MemberCa::new().issue(leader, &host);
+    leader.edit(&json!({"raft": {"cert": cert, "key": key}})).unwrap();
+    leader.start().unwrap();
+    let told = until(PATIENCE, "a word about the certificate", async || {
+        let said = said_since(leader, &before);
+        Ok(said.contains("the certificates do not fit").then_some(said))
+    });
+    let said = cluster.explain(told.await).unwrap();
+    assert!(!said.contains("panicked"), "{said}");
+    assert_eq!(cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap().name, next.name);
+    leader.stop(PATIENCE).await.unwrap();
+    leader.edit(&json!({"raft": {"cert": own["raft"]["cert"], "key": own["raft"]["key"]}})).unwrap();
+    leader.start().unwrap();
+    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    nothing_is_lost(&cluster, workload).await.unwrap();
+}

@@ -1,0 +1,78 @@
+//! A cluster without a login for REST. Only its members and `matriarchctl` on their hosts can
+//! change it.
+
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use api::client::{ClientSettings, RestClient};
+use chaos::{Cluster, Spec, until};
+use config::Secret;
+use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The log says when REST is open, also after a reload of the file.
+#[tokio::test]
+async fn the_log_says_whether_rest_is_open() {
+    let open = json!({"restapi": {"authentication": Value::Null}, "matriarch": {"rest_without_login": true}});
+    let cluster = Cluster::healthy(Spec::matriarch(1).local(&open)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let said = async |text: &str| {
+        let found = until(PATIENCE, text, async || Ok(node.log().contains(text).then_some(()))).await;
+        cluster.explain(found).unwrap();
+    };
+    said("every client that reaches the REST port may change this cluster").await;
+    let login = json!({"restapi": {"authentication": {"username": "admin", "password": "a long password"}}});
+    node.edit(&login).unwrap();
+    assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
+    said("REST takes changes with a login only from now on").await;
+}
+
+#[tokio::test]
+async fn other_hosts_change_nothing_where_no_login_is_configured() {
+    let open = json!({"restapi": {"authentication": Value::Null}});
+    let cluster = Cluster::healthy(Spec::matriarch(2).local(&open)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+
+    let command = json!({"postgresql": {"parameters": {"archive_command": "true"}}});
+    for (method, path, body) in [
+        ("PATCH", "/config", &command),
+        ("POST", "/restart", &json!({})),
+        ("POST", "/reload", &json!({})),
+        ("POST", "/switchover", &json!({"leader": leader.name})),
+        ("POST", "/matriarch/summons", &json!({"name": leader.name, "epoch": 99_999})),
+    ] {
+        let refused = leader.send(method, path, body).await.unwrap();
+        assert_eq!(refused.status, 403, "{method} {path}: {}", refused.body);
+        assert!(refused.body.contains("restapi.authentication"), "{}", refused.body);
+    }
+
+    let file = format!("{}.secret", leader.data().display());
+    let secret = until(PATIENCE, "the secret of the members", async || {
+        Ok(std::fs::read_to_string(&file).ok().filter(|secret| secret.len() == 64))
+    });
+    let secret = cluster.explain(secret.await).unwrap();
+    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    let shown = leader.get("/patroni").await.unwrap().body + &leader.get("/cluster").await.unwrap().body;
+    assert!(!shown.contains(&secret) && !leader.log().contains(&secret));
+
+    let next = replicas[0].name.as_str();
+    let done = cluster.matriarchctl(&["switchover", "demo", "--candidate", next, "--force"]).await.unwrap();
+    assert_eq!(done.code, Some(0), "{}{}", done.out, done.err);
+    cluster.wait_log(leader, "with the secret of the members: answered 200", PATIENCE).await.unwrap();
+
+    // A host that is given away still has the file.
+    let done = cluster.matriarchctl(&["store", "new-secret"]).await.unwrap();
+    assert_eq!(done.code, Some(0), "{}{}", done.out, done.err);
+    let changed = until(PATIENCE, "the new secret of the members", async || {
+        Ok(std::fs::read_to_string(&file).ok().filter(|new| new.len() == 64 && *new != secret))
+    });
+    let new = cluster.explain(changed.await).unwrap();
+    let url = format!("http://{}/reload", leader.rest);
+    let client = RestClient::new(&ClientSettings::default()).unwrap();
+    for (shown, is_refused) in [(&secret, true), (&new, false)] {
+        client.show_secret(&Secret::new(shown.clone()));
+        let answer = client.ask("POST", &url, Some(&json!({})), PATIENCE).await.unwrap();
+        assert_eq!(answer.code == 403, is_refused, "{}", answer.text());
+    }
+}

@@ -1,0 +1,165 @@
+//! Restarts and reinitializations on request: results, refusals and their messages.
+//! The tests share one cluster.
+
+use std::time::Duration;
+
+use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use dcs::Moment;
+use serde_json::{Value, json};
+
+use crate::failover::{admit, bar};
+use crate::fake_programs::{dismiss, stand_in};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Copies are slow, so that the tests can send requests while one runs.
+static CLUSTER: SharedCluster = SharedCluster::new(|| {
+    Spec::tested(3).local(&json!({"postgresql": {"basebackup": [{"max-rate": "4M"}]}}))
+});
+
+async fn answer(node: &ClusterNode, method: &str, path: &str, body: Value) -> (u16, String) {
+    let answer = node.send(method, path, &body).await.unwrap();
+    (answer.status, answer.body)
+}
+
+fn said(code: u16, text: &str) -> (u16, String) {
+    (code, text.to_owned())
+}
+
+async fn started(node: &ClusterNode) -> anyhow::Result<String> {
+    node.cell("select pg_postmaster_start_time()").await
+}
+
+/// Replaces the node's `postgres` with a script that first runs the commands of [`next_start`].
+async fn wrap_postgres(cluster: &Cluster, node: &ClusterNode) -> anyhow::Result<()> {
+    let first = "[ \"$1\" = -D ] && mv $0.first $0.now && . $0.now";
+    stand_in(cluster, node, "postgres", first).await.map(drop)
+}
+
+/// Sets the commands that run before the server starts the next time.
+fn next_start(node: &ClusterNode, does: &str) {
+    std::fs::write(node.dir.join("postgres.sh.first"), does).unwrap();
+}
+
+/// If a server does not start within the timeout, the answer says that it is still starting. The
+/// leader keeps its lease (P097).
+#[tokio::test]
+async fn a_restart_that_takes_longer_than_its_timeout_says_so() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    for node in [replicas[0], leader] {
+        wrap_postgres(&cluster, node).await.unwrap();
+        let before = started(node).await.unwrap();
+        next_start(node, "sleep 2");
+        let late = answer(node, "POST", "/restart", json!({"timeout": 1})).await;
+        assert_eq!(late, said(503, "postgres is still starting"), "{}", node.name);
+        let restarted = until(PATIENCE, "the started server", async || {
+            let running = node.get("/patroni").await?.json()["state"] == "running";
+            Ok((running && started(node).await? != before).then_some(()))
+        });
+        cluster.explain(restarted.await).unwrap();
+        next_start(node, "sleep 1");
+        let in_time = answer(node, "POST", "/restart", json!({"timeout": "1min"})).await;
+        assert_eq!(in_time, said(200, "restarted successfully"), "{}", node.name);
+        dismiss(node).await.unwrap();
+    }
+    let still = cluster.wait_healthy(PATIENCE).await.unwrap();
+    assert_eq!(still.name, leader.name);
+}
+
+/// A request for a restart is answered when the server is ready or has failed, even if a replica
+/// starts slowly (P095). A restart that was scheduled for this time is dropped (P277).
+#[tokio::test]
+async fn a_restart_is_answered_when_the_server_answers_or_has_died() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (_, replicas) = cluster.roles().await.unwrap();
+    let node = replicas[0];
+    wrap_postgres(&cluster, node).await.unwrap();
+    let at = node
+        .cell("select to_char(now() at time zone 'utc' + interval '12 s', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')");
+    let later = json!({"schedule": at.await.unwrap()});
+    assert_eq!(answer(node, "POST", "/restart", later).await.0, 202);
+    next_start(node, "sleep 15");
+    let (before, asked) = (started(node).await.unwrap(), Moment::now());
+    assert_eq!(answer(node, "POST", "/restart", json!({})).await, said(200, "restarted successfully"));
+    let waited = Moment::now().since(asked);
+    assert!(waited > Duration::from_secs(15), "{waited:?}");
+    assert_ne!(started(node).await.unwrap(), before);
+    let dropped = until(PATIENCE, "the end of the schedule", async || {
+        Ok(node.log().contains("the scheduled restart is dropped").then_some(()))
+    });
+    cluster.explain(dropped.await).unwrap();
+    assert_eq!(answer(node, "DELETE", "/restart", json!({})).await.0, 404);
+
+    next_start(node, "sleep 6; exit 1");
+    assert_eq!(answer(node, "POST", "/restart", json!({})).await, said(503, "restart failed"));
+    dismiss(node).await.unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// A replica is reinitialized, but the leader refuses. Only one copy runs at a time (P100), unless
+/// the request has `force`. It can also copy from the leader (P101).
+#[tokio::test]
+async fn a_replica_is_cloned_anew_and_the_leader_is_not() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let node = replicas[0];
+    let refused = answer(leader, "POST", "/reinitialize", json!({})).await;
+    assert_eq!(refused, said(503, "I am the leader, can not reinitialize"));
+    let before = started(node).await.unwrap();
+    node.reinitialize(&json!({})).await.unwrap();
+    let busy = until(PATIENCE, "a refusal while it runs", async || {
+        let (code, text) = answer(node, "POST", "/reinitialize", json!({})).await;
+        Ok((code == 503).then_some(text))
+    });
+    let text = cluster.explain(busy.await).unwrap();
+    assert!(text.ends_with(" already in progress"), "{text}");
+    let (code, text) = answer(node, "POST", "/restart", json!({})).await;
+    assert!(code == 503 && text.ends_with(" already in progress"), "{code} {text}");
+    let forced = answer(node, "POST", "/reinitialize", json!({"force": true, "from_leader": true})).await;
+    assert_eq!(forced, said(200, "reinitialize started"));
+    cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
+    assert_ne!(started(node).await.unwrap(), before);
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+}
+
+/// If the data directory contains a foreign file, the request is refused before Postgres is stopped
+/// (P100).
+#[tokio::test]
+async fn reinit_of_a_protected_directory_is_refused_at_once() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (_, replicas) = cluster.roles().await.unwrap();
+    let node = replicas[0];
+    let (precious, before) = (node.data().join("precious.txt"), node.postmaster());
+    std::fs::write(&precious, "do not lose me").unwrap();
+    let (code, text) = answer(node, "POST", "/reinitialize", json!({})).await;
+    assert_eq!(code, 503, "{text}");
+    assert!(text.starts_with("can not reinitialize: the data directory stays where it is: "), "{text}");
+    assert!(text.contains("precious.txt") && text.contains("move what is not Postgres's out"), "{text}");
+    assert_eq!(node.postmaster(), before, "Postgres runs on");
+    std::fs::remove_file(&precious).unwrap();
+    node.reinitialize(&json!({})).await.unwrap();
+    // The old server streams until the copy replaces it, so wait for the log message.
+    let done = "a new copy has taken the place of the data directory";
+    cluster.wait_log(node, done, PATIENCE).await.unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// Without a leader a reinitialization is refused (P100).
+#[tokio::test]
+async fn without_a_leader_nothing_is_cloned() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let node = replicas[0];
+    bar(&cluster, &replicas).await.unwrap();
+    leader.kill();
+    let vacant = until(PATIENCE, "the end of the lease", async || {
+        Ok((!node.get("/cluster").await?.body.contains(r#""role": "leader""#)).then_some(()))
+    });
+    cluster.explain(vacant.await).unwrap();
+    let refused = answer(node, "POST", "/reinitialize", json!({})).await;
+    assert_eq!(refused, said(503, "Cluster has no leader, can not reinitialize"));
+    leader.start().unwrap();
+    admit(&cluster, &replicas).await.unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}

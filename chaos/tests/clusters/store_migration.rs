@@ -1,0 +1,213 @@
+//! Moves a paused cluster to another store with the commands of `docs/src/operate/moving.md`, and
+//! restores backups of the store. Each test has its own cluster, because it changes it permanently.
+
+use std::time::Duration;
+
+use chaos::cluster::etcd::EtcdCluster;
+use chaos::cluster::setup;
+use chaos::cluster::user::RunAs;
+use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts an etcd next to a cluster with the embedded store.
+async fn etcd_beside(cluster: &Cluster) -> EtcdCluster {
+    let (program, user) = (setup::etcd().unwrap(), RunAs::choose().unwrap());
+    let etcd = EtcdCluster::start(program, 1, cluster.net(), cluster.dir(), &user).unwrap();
+    etcd.wait_ready(Duration::from_secs(20)).await.unwrap();
+    etcd
+}
+
+fn etcd_section(cluster: &Cluster) -> Value {
+    json!({"etcd3": {"hosts": [format!("{}:{}", cluster.net().address(1), chaos::cluster::net::ETCD)]}})
+}
+
+fn postmasters(cluster: &Cluster) -> Vec<Option<i32>> {
+    cluster.nodes.iter().map(ClusterNode::postmaster).collect()
+}
+
+/// Runs `matriarchctl`. It must succeed.
+async fn ctl(cluster: &Cluster, args: &[&str]) {
+    let done = cluster.matriarchctl(args).await.unwrap();
+    assert_eq!(done.code, Some(0), "{args:?}: {}\n{}\n{}", done.out, done.err, cluster.report());
+}
+
+/// Replaces the section of the store in the file of each node.
+fn edit(cluster: &Cluster, section: impl Fn(&ClusterNode) -> Value) {
+    for node in &cluster.nodes {
+        node.edit(&section(node)).unwrap();
+    }
+}
+
+async fn restart(node: &ClusterNode) {
+    assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    node.start().unwrap();
+}
+
+/// Moves to etcd and back under writes. Postgres is not restarted, and no acknowledged row is lost.
+/// A daemon whose file still names the old store does not start there.
+#[tokio::test]
+async fn a_paused_cluster_moves_to_another_store_and_back() {
+    let cluster = Cluster::healthy(Spec::embedded(3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let _etcd = etcd_beside(&cluster).await;
+    let (leader, others) = cluster.roles().await.unwrap();
+    let before = postmasters(&cluster);
+    let raft = |node: &ClusterNode| {
+        let file: Value = serde_saphyr::from_str(&std::fs::read_to_string(node.file()).unwrap()).unwrap();
+        json!({"raft": file["raft"], "etcd3": null})
+    };
+    let rafts: Vec<Value> = cluster.nodes.iter().map(raft).collect();
+    let raft = |node: &ClusterNode| {
+        let index = cluster.nodes.iter().position(|other| other.name == node.name).unwrap();
+        rafts[index].clone()
+    };
+    let etcd3 = |_: &ClusterNode| json!({"raft": null, "etcd3": etcd_section(&cluster)["etcd3"]});
+    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+
+    // The daemons are the old store, so they run until the records are in the new one.
+    let file = cluster.dir().join("to-etcd.json").display().to_string();
+    ctl(&cluster, &["pause", "--wait"]).await;
+    ctl(&cluster, &["store", "dump", "--close", &file]).await;
+    edit(&cluster, etcd3);
+    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    for node in std::iter::once(leader).chain(others.iter().copied()) {
+        restart(node).await;
+    }
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    ctl(&cluster, &["resume", "--wait"]).await;
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    assert_eq!(postmasters(&cluster), before);
+
+    // The daemons are the new store. Two of them run as witnesses until it has the records.
+    let file = cluster.dir().join("to-raft.json").display().to_string();
+    ctl(&cluster, &["pause", "--wait"]).await;
+    ctl(&cluster, &["store", "dump", "--close", &file]).await;
+    restart(others[0]).await;
+    assert_eq!(others[0].wait_end(PATIENCE).await.unwrap(), Some(1));
+    let said = others[0].log();
+    assert!(said.contains("this cluster has moved to another store"), "{said}");
+    edit(&cluster, raft);
+    for node in [leader, others[1]] {
+        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    }
+    for node in &others {
+        node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
+    }
+    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    for node in &others {
+        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    }
+    for node in std::iter::once(leader).chain(others.iter().copied()) {
+        node.start().unwrap();
+    }
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    ctl(&cluster, &["resume", "--wait"]).await;
+    nothing_is_lost(&cluster, workload).await.unwrap();
+    assert_eq!(postmasters(&cluster), before);
+}
+
+/// The standbys use the new store, and the daemon of the primary still uses the old one. After
+/// `resume`, no standby is promoted, because the primary still answers.
+#[tokio::test]
+async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
+    let cluster = Cluster::healthy(Spec::embedded(3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let _etcd = etcd_beside(&cluster).await;
+    let (leader, others) = cluster.roles().await.unwrap();
+    let before = postmasters(&cluster);
+    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+    let file = cluster.dir().join("dump.json").display().to_string();
+    ctl(&cluster, &["pause", "--wait"]).await;
+    ctl(&cluster, &["store", "dump", "--close", &file]).await;
+    edit(&cluster, |_| json!({"raft": null, "etcd3": etcd_section(&cluster)["etcd3"]}));
+    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    for node in &others {
+        restart(node).await;
+    }
+    let resumed = until(PATIENCE, "a member that resumes", async || {
+        Ok((cluster.matriarchctl(&["resume"]).await?.code == Some(0)).then_some(()))
+    });
+    cluster.explain(resumed.await).unwrap();
+    // The other standby may see first that this one has more WAL.
+    let why = format!("{} answers as a primary", leader.name);
+    let waits =
+        until(PATIENCE, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+    cluster.explain(waits.await).unwrap();
+    // Between its two stores, the daemon of the primary does not answer.
+    assert_eq!(leader.stop(PATIENCE).await.unwrap(), Some(0));
+    let why = format!("{} answered as a primary a moment ago", leader.name);
+    let waits =
+        until(PATIENCE, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+    cluster.explain(waits.await).unwrap();
+    leader.start().unwrap();
+    nothing_is_lost(&cluster, workload).await.unwrap();
+    assert_eq!(cluster.roles().await.unwrap().0.name, leader.name);
+    assert_eq!(postmasters(&cluster), before);
+}
+
+/// A backup is not restored while a daemon runs, even if the leader's host is dead. If all daemons
+/// were killed, the restore waits until their leases have expired.
+#[tokio::test]
+async fn records_are_not_restored_beside_running_daemons() {
+    let spec = Spec::new(HaProgram::Matriarch, 2).dcs(&json!({"ttl": 20}));
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let file = cluster.dir().join("dump.json").display().to_string();
+    ctl(&cluster, &["store", "dump", &file]).await;
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    leader.kill();
+    let load = async || cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+    let refused = load().await;
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    let told = refused.err.contains("holds the leader lease") && refused.err.contains("stop its daemons");
+    assert!(told, "{refused:?}");
+    replicas[0].kill();
+    let done = load().await;
+    assert_eq!(done.code, Some(0), "{done:?}");
+    assert!(done.err.contains("waiting until it has run out"), "{done:?}");
+    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// Backs up and restores the cluster's keys, in etcd and in the embedded store. The restore is
+/// refused while a leader exists, or if the backup is older than the store.
+#[tokio::test]
+async fn records_are_backed_up_and_restored() {
+    for spec in [Spec::new(HaProgram::Matriarch, 1), Spec::embedded(1)] {
+        let embedded = spec.etcd == 0;
+        let cluster = Cluster::healthy(spec).await.unwrap();
+        let node = &cluster.nodes[0];
+        cluster.patch_config(&json!({"loop_wait": 2})).await.unwrap();
+        let file = cluster.dir().join("dump.json").display().to_string();
+        let done = cluster.matriarchctl(&["store", "dump", &file]).await.unwrap();
+        assert_eq!(done.code, Some(0), "{}", done.err);
+        cluster.patch_config(&json!({"loop_wait": 3})).await.unwrap();
+        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+        assert_eq!(done.code, Some(1));
+        assert!(done.err.contains("n1 holds the leader lease"), "{}", done.err);
+
+        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        if embedded {
+            // Run only the store of this node, not its Postgres.
+            node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
+        }
+        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+        assert_eq!(done.code, Some(0), "{}", done.err);
+        if embedded {
+            assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        }
+        node.start().unwrap();
+        cluster.wait_leader(&[], PATIENCE).await.unwrap();
+        let config = node.get("/config").await.unwrap().json();
+        assert_eq!(config["loop_wait"], 2, "{config}");
+
+        // There was a leader after the first restore, so the backup is older than the store now.
+        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        if embedded {
+            node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
+        }
+        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+        assert_eq!(done.code, Some(1));
+        assert!(done.err.contains("the file is older than the store"), "{}", done.err);
+    }
+}

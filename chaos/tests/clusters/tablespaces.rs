@@ -1,0 +1,182 @@
+//! Data directories with tablespaces or WAL in other places, or on a mount point. Also tests the
+//! warning if the quarantine's disk is nearly full.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use chaos::cluster::disk::{self, FileSystem};
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use serde_json::json;
+
+use crate::quarantine::{free, last, put_back, reinitialize, users};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Creates a directory for the node that the user of Postgres owns.
+fn folder(node: &ClusterNode, name: &str) -> PathBuf {
+    let path = node.dir.join(name);
+    std::fs::create_dir(&path).unwrap();
+    RunAs::choose().unwrap().own(&path).unwrap();
+    path
+}
+
+/// The directories next to `path` whose names begin with its name.
+fn alike(path: &Path) -> Vec<PathBuf> {
+    let start = path.as_os_str().as_encoded_bytes();
+    let all = path.parent().unwrap().read_dir().unwrap().flatten().map(|entry| entry.path());
+    let all = all.filter(|found| found.is_dir());
+    all.filter(|found| found.as_os_str().as_encoded_bytes().starts_with(start)).collect()
+}
+
+async fn has_rows(node: &ClusterNode, rows: &str) -> anyhow::Result<()> {
+    until(PATIENCE, "the rows of the tablespace", async || {
+        let found = node.sql("select string_agg(id::text, ' ' order by id) from apart").await?;
+        Ok((found.concat() == [rows]).then_some(()))
+    })
+    .await
+}
+
+/// Tablespaces and WAL outside the data directory are moved aside, restored and deleted together
+/// with it. Links to directories in use are not followed (F157, F168).
+#[tokio::test]
+async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2).local(&users())).await.unwrap();
+    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
+    let (space, own) = (folder(n1, "space"), n2.dir.join("space"));
+    // Two servers on one machine cannot use the same path, so the replica has its own settings.
+    let mapping = format!("{}={}", space.display(), own.display());
+    n2.edit(&json!({"postgresql": {"basebackup": [
+        {"tablespace-mapping": mapping},
+        {"waldir": n2.dir.join("wal")},
+    ]}}))
+    .unwrap();
+    let whole = async {
+        n1.start()?;
+        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
+        n1.sql(&format!("create tablespace apart location '{}'", space.display())).await?;
+        n1.sql("create table apart (id int) tablespace apart; insert into apart values (1)").await?;
+        n2.start()?;
+        cluster.wait_healthy(PATIENCE).await?;
+        has_rows(n2, "1").await?;
+        reinitialize(&cluster, n2, n1).await;
+        let entry = last(n2).await?;
+        anyhow::ensure!(alike(&own).len() == 2, "the old tablespace beside the new one: {:?}", alike(&own));
+        n1.sql("insert into apart values (2)").await?;
+        has_rows(n2, "1 2").await?;
+        put_back(&cluster, n2, &entry).await?;
+        has_rows(n2, "1 2").await?;
+        let freed = free(&cluster, n2, &last(n2).await?).await?;
+        anyhow::ensure!(freed.code == Some(0), "{freed:?}");
+        anyhow::ensure!(alike(&own) == [own.clone()], "only the one in use is left: {:?}", alike(&own));
+        anyhow::ensure!(alike(&n2.dir.join("wal")) == [n2.dir.join("wal")]);
+        has_rows(n2, "1 2").await?;
+        has_rows(n1, "1 2").await
+    };
+    let ended = whole.await;
+    cluster.explain(ended).unwrap();
+}
+
+/// A new file system has a directory `lost+found` that `pg_basebackup` cannot read.
+#[allow(clippy::disallowed_methods, reason = "an empty folder of a file system that was just made")]
+fn make_readable(volume: &Path) {
+    std::fs::remove_dir(volume.join("lost+found")).unwrap();
+}
+
+/// A mount point cannot be moved, so its contents move into a quarantine inside it. If the
+/// quarantine is configured outside, the request is refused with advice and nothing is changed.
+#[tokio::test]
+async fn the_contents_of_a_mount_point_are_moved() {
+    if let Err(why) = FileSystem::Ext4.works() {
+        return println!("data directories that are mount points ARE NOT TESTED HERE: {why:#}");
+    }
+    let cluster =
+        Cluster::in_slot(Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"ttl": 20})).local(&users()))
+            .await
+            .unwrap();
+    let user = RunAs::choose().unwrap();
+    for node in &cluster.nodes {
+        disk::make(&node.data(), FileSystem::Ext4, &user).await.unwrap();
+        make_readable(&node.data());
+    }
+    let within = |node: &ClusterNode| node.data().join("pgsql_tmp/pgsql_tmp.quarantine");
+    let whole = async {
+        for node in &cluster.nodes {
+            node.start()?;
+        }
+        let leader = cluster.wait_healthy(PATIENCE).await?;
+        let (_, replicas) = cluster.roles().await?;
+        let refused = replicas[0].send("POST", "/reinitialize", &json!({})).await?;
+        let told = refused.body.contains("pgsql_tmp/pgsql_tmp.quarantine");
+        anyhow::ensure!(refused.status == 503 && told, "{refused:?}");
+        cluster.wait_healthy(PATIENCE).await?;
+        for node in &cluster.nodes {
+            node.edit(&json!({"matriarch": {"quarantine_dir": within(node)}}))?;
+            node.kill_coordinator();
+            node.start()?;
+            until(PATIENCE, "the daemon", async || Ok((node.code("/liveness").await == 200).then_some(())))
+                .await?;
+        }
+        cluster.wait_healthy(PATIENCE).await?;
+        reinitialize(&cluster, replicas[0], leader).await;
+        let entry = last(replicas[0]).await?;
+        anyhow::ensure!(within(replicas[0]).join(&entry).join("data/PG_VERSION").is_file());
+        // A copy of the server must not contain the quarantine.
+        reinitialize(&cluster, follower_of(&cluster, replicas[0]).await?, replicas[0]).await;
+        let copied = within(leader).join(&entry).exists() || within(replicas[1]).join(&entry).exists();
+        anyhow::ensure!(!copied, "the quarantine was copied");
+        let freed = free(&cluster, replicas[0], &entry).await?;
+        anyhow::ensure!(freed.code == Some(0), "{freed:?}");
+        cluster.wait_healthy(PATIENCE).await.map(drop)
+    };
+    let ended = whole.await;
+    cluster.explain(ended).unwrap();
+}
+
+/// Makes this member the leader, and returns one of its replicas.
+async fn follower_of<'a>(cluster: &'a Cluster, next: &ClusterNode) -> anyhow::Result<&'a ClusterNode> {
+    let leader = cluster.roles().await?.0;
+    let hand_over = json!({"leader": leader.name, "candidate": next.name});
+    cluster.switch_over(leader, &hand_over).await?;
+    cluster.wait_healthy(PATIENCE).await?;
+    let (_, replicas) = cluster.roles().await?;
+    replicas.first().copied().context("nobody follows")
+}
+
+/// If disk space is low, the node logs what to do. Nothing is deleted early.
+#[tokio::test]
+async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
+    if let Err(why) = disk::works() {
+        return println!("a quarantine without space IS NOT TESTED HERE: {why:#}");
+    }
+    let spec = Spec { volumes: Some(FileSystem::Ext4), ..Spec::new(HaProgram::Matriarch, 2) };
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let node = replicas[0];
+    let whole = async {
+        reinitialize(&cluster, node, leader).await;
+        let entry = last(node).await?;
+        let volume = node.dir.join("disk");
+        let found = rustix::fs::statvfs(&volume)?;
+        let free = found.f_bavail * found.f_frsize;
+        // Leave 128 MB free, half of `matriarch.min_free_space`.
+        let filler = std::fs::File::create(volume.join("filler"))?;
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, free - (128 << 20))?;
+        // The daemon checks the space when it starts and then every minute.
+        node.kill_coordinator();
+        node.start()?;
+        let alarm = until(PATIENCE, "the alarm", async || {
+            let log = node.log();
+            Ok((log.contains("bytes are free where the quarantine is") && log.contains("make space"))
+                .then_some(()))
+        });
+        alarm.await?;
+        anyhow::ensure!(
+            node.data().with_extension("quarantine").join(&entry).join("data/PG_VERSION").is_file()
+        );
+        cluster.wait_healthy(PATIENCE).await.map(drop)
+    };
+    let ended = whole.await;
+    cluster.explain(ended).unwrap();
+}
