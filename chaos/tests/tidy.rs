@@ -272,6 +272,32 @@ fn circle(files: &[(&str, &str)]) -> Option<String> {
     Some(path.split_off(start).join(" uses "))
 }
 
+/// Returns the name of the struct, enum, trait or type alias that a line declares. An indented `type`
+/// is an associated type, whose name the trait chooses.
+fn declared_type(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
+    let (keyword, rest) = (words.next()?, words.next()?);
+    let declares =
+        ["struct", "enum", "trait"].contains(&keyword) || keyword == "type" && !line.starts_with(' ');
+    let name = rest.split(|letter: char| !letter.is_alphanumeric()).next()?;
+    (declares && name.starts_with(char::is_uppercase)).then_some(name)
+}
+
+/// Returns each type name that is declared more than once. `files` are pairs of path and text.
+fn repeated_types<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
+    let mut paths: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (path, text) in files {
+        for name in text.lines().filter_map(declared_type) {
+            paths.entry(name).or_default().push(path);
+        }
+    }
+    paths.retain(|_, paths| paths.len() > 1);
+    paths
+        .iter()
+        .map(|(name, paths)| format!("{name} is declared in {paths:?}: give each its own name"))
+        .collect()
+}
+
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
@@ -368,6 +394,19 @@ fn comments_name_what_they_mean() {
         assert_eq!(comments_are_precise(&format!("a(); // {}", word.to_uppercase())).len(), 1, "{word}");
         assert!(comments_are_precise(&format!("a(\"{word}\");\n// `{word}_waits`")).is_empty(), "{word}");
     }
+}
+
+#[test]
+fn type_names_are_unique() {
+    let all = files();
+    let rust = all.iter().filter(|(path, _)| is_rust(path));
+    let repeated = repeated_types(rust.map(|(path, text)| (path.as_str(), text.as_str())));
+    assert!(repeated.is_empty(), "\n{}", repeated.join("\n"));
+    let with = |other| repeated_types([("a.rs", "pub(crate) struct A<T>(T);"), ("b.rs", other)].into_iter());
+    for other in ["    enum A {", "pub trait A: Send {", "type A = u8;"] {
+        assert_eq!(with(other).len(), 1, "{other}");
+    }
+    assert!(with("struct Ab;\n// struct A\nimpl B for C {\n    type A = u8;\n}").is_empty());
 }
 
 #[test]
