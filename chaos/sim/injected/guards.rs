@@ -89,19 +89,6 @@ impl World {
                     sync.value.standbys.insert(leader);
                 }
             }
-            InjectedBug::OthersForgotten => {
-                let own = seen.postgres.running.as_ref().map(|own| (Some(own.position), Some(own.timeline)));
-                for answer in answers(seen) {
-                    (answer.position, answer.timeline) = own.unwrap_or_default();
-                }
-            }
-            InjectedBug::FormerLeaderHeeded => {
-                answers(seen).for_each(|answer| answer.replicates_from_epoch = None)
-            }
-            InjectedBug::SilenceUnconfirmed => {
-                let leader = seen.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
-                answers(seen).for_each(|answer| answer.silent_leader_epoch = leader);
-            }
             InjectedBug::SummonsIgnored => seen.requests.detach = None,
             InjectedBug::RefusalForgotten => seen.sync.refused = None,
             InjectedBug::PrimaryForgotten if seen.postgres.process == ProcessState::Gone => {
@@ -114,13 +101,12 @@ impl World {
                     Arc::make_mut(view).initialize = Initialize::Absent;
                 }
             }
-            InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),
             InjectedBug::CheckpointForgotten => {
                 if let Some(history) = &mut seen.timelines.leader {
                     history.settled = true;
                 }
             }
-            _ => {}
+            _ => falsify_answers(fault, seen),
         }
     }
 
@@ -193,4 +179,25 @@ fn answers(seen: &mut Observation) -> impl Iterator<Item = &mut PeerAnswer> {
         PeerReply::Answered(_, answer) => Some(answer),
         _ => None,
     })
+}
+
+/// Changes the answers of other members according to the injected fault.
+fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
+    match fault {
+        InjectedBug::OthersForgotten => {
+            let own = seen.postgres.running.as_ref().map(|own| (Some(own.position), Some(own.timeline)));
+            for answer in answers(seen) {
+                (answer.position, answer.timeline) = own.unwrap_or_default();
+            }
+        }
+        InjectedBug::FormerLeaderHeeded => {
+            answers(seen).for_each(|answer| answer.replicates_from_epoch = None)
+        }
+        InjectedBug::SilenceUnconfirmed => {
+            let leader = seen.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
+            answers(seen).for_each(|answer| answer.silent_leader_epoch = leader);
+        }
+        InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),
+        _ => {}
+    }
 }
