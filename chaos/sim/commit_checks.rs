@@ -80,7 +80,9 @@ impl World {
             // The store was restored: this is the node's own older epoch, or one that it could not
             // know to be over.
             Some((newest, who)) if *newest > epoch && self.law.is_its_own(name, who) => {}
-            Some((newest, _)) if *newest > epoch && (self.excused() || unwatched) => {
+            Some((newest, _))
+                if *newest > epoch && (self.excused() || unwatched || self.has_unnoticed_list(name)) =>
+            {
                 self.law.late += 1;
             }
             Some((newest, _)) if *newest > epoch => {

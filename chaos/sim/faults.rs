@@ -114,7 +114,8 @@ impl World {
                 let text = names.join(" ");
                 let server = &mut self.node(name).server;
                 if server.writable() {
-                    (server.names, server.by_hand) = (super::standby_names::SimStandbyNames::new(text), true);
+                    (server.names, server.by_hand) =
+                        (super::standby_names::SimStandbyNames::new(text), Some(now));
                     self.hit("F132");
                 }
             }

@@ -9,6 +9,7 @@ use dcs::Moment;
 
 use super::World;
 use super::injected::InjectedBug;
+use super::remote_fencing::Answering;
 
 /// How long the daemon may run without a fencer.
 const UNGUARDED: Duration = Duration::from_secs(1);
@@ -26,6 +27,8 @@ pub struct SimFencer {
     pub stopped: Option<Moment>,
     /// True in pause: then it kills nothing, also after the daemon has ended.
     pub paused: bool,
+    /// What it answers to standbys.
+    pub answering: Answering,
 }
 
 impl World {
@@ -82,6 +85,7 @@ impl World {
             && self.planted != Some(InjectedBug::NoFencer)
         {
             self.kill_instance(name, "the fencer");
+            self.note_fenced(name);
         }
     }
 
@@ -115,6 +119,9 @@ impl World {
     pub(super) fn new_fencer(&mut self, name: &NodeName) {
         let held = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.held);
         self.node(name).fencer = Some(SimFencer::default());
+        if let Some(daemon) = &mut self.node(name).daemon {
+            daemon.asking.lose_fencer();
+        }
         if let Some(held) = held {
             let local = self.clock(name);
             self.tell_fencer(name, local, held.hard);

@@ -280,7 +280,7 @@ impl World {
         if !connected || !ours {
             return Err("the lease cannot be proven".into());
         }
-        Ok(())
+        self.revoke_answers(name)
     }
 
     pub(super) fn start_standby(

@@ -34,6 +34,7 @@ pub mod parallel;
 pub mod random;
 pub mod random_script;
 pub mod reasons;
+mod remote_fencing;
 mod replication;
 pub mod run;
 pub mod script;
@@ -95,6 +96,8 @@ pub struct World {
     pub law: commit_checks::AcknowledgedCommits,
     /// Leaders that were replaced before their lease ended.
     replaced: silent_leader::ReplacedLeaders,
+    /// True if all nodes have `matriarch.remote_fencing`. Scripts switch it on.
+    remote_fencing: bool,
     /// Rows of the fault catalogue that this simulation has covered.
     pub marks: BTreeSet<&'static str>,
     /// Time of the clients' next write.
@@ -215,6 +218,7 @@ impl World {
             self.event();
         }
         self.now = end;
+        self.overlook_lists();
         self.settle();
     }
 
@@ -227,6 +231,7 @@ impl World {
 
     /// Handles everything that is due now.
     fn event(&mut self) {
+        self.overlook_lists();
         if self.store.back.take_if(|at| *at <= self.now).is_some() {
             self.store_returns();
         }
@@ -303,7 +308,7 @@ impl World {
 
     fn arrivals(&mut self, name: &NodeName) -> bool {
         let (now, local, connected) = (self.now, self.clock(name), self.connected(name));
-        let mut woken = false;
+        let mut woken = self.daemon(name).asking.arrive(now);
         if self.daemon(name).view_due.take_if(|due| *due <= now).is_some() && connected {
             let (view, settings) = (self.store.view(), self.store.settings.clone());
             if self.daemon(name).settings.pause && !settings.pause {

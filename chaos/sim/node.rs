@@ -8,9 +8,9 @@ use std::time::Duration;
 use config::{ClusterConfig, NodeName, Tags};
 use coordinator::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, HeldLease, Job, JobOutcome, JobsState,
-    KnownStore, LeaderHistory, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, Peer,
-    Postgres, ProcessState, Reason, RequestedAction, RunningPostgres, Standby, SyncWrites, Task, ThisNode,
-    Timelines,
+    KnownStore, LeaderHistory, LeaderHost, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest,
+    Peer, Postgres, ProcessState, Reason, RequestedAction, RunningPostgres, Standby, SyncWrites, Task,
+    ThisNode, Timelines,
 };
 use coordinator::{FailsafeAnswer, FailsafeState, FailsafeVoters, OwnPromise};
 use dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
@@ -19,6 +19,7 @@ use super::clock::SimClock;
 use super::failsafe::SimFailsafeRequest;
 use super::fencer::SimFencer;
 use super::lease_thread::RenewalInFlight;
+use super::remote_fencing::Asking;
 use super::server::{SimDataDir, SimServer};
 use super::suspended::SuspendedParts;
 
@@ -107,6 +108,8 @@ pub struct SimDaemon {
     pub summons: Option<DetachRequest>,
     /// Set while the host of the leader does not answer.
     pub silence: Option<LeaderSilence>,
+    /// The answers of the leader's fencer.
+    pub asking: Asking,
     pub leaves: BTreeMap<NodeName, FailsafeAnswer>,
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The record `failsafe` that it wrote last, and the revision of that write. Older views do not
@@ -159,7 +162,7 @@ impl SimDaemon {
         let arrivals = self.answers_due.iter().map(|(due, _)| *due);
         let others = self.view_due.into_iter().chain(self.history_due.iter().map(|(due, ..)| *due));
         let arrivals = arrivals.chain(self.questions.iter().map(|question| question.due));
-        arrivals.chain(others).fold(at, Moment::min)
+        arrivals.chain(others).chain(self.asking.next()).fold(at, Moment::min)
     }
 
     /// True if this node holds the lease, according to its clock and the newest view.
@@ -330,7 +333,7 @@ impl SimNode {
                 ended: daemon.ended.clone(),
             },
             peers: daemon.peers.clone(),
-            silence: daemon.silence.clone(),
+            leader_host: LeaderHost { silence: daemon.silence.clone(), fencer: daemon.asking.answer.clone() },
             requests: OpenRequests {
                 open: daemon.requests.clone(),
                 shutdown: daemon.ending.clone(),

@@ -348,6 +348,9 @@ fn silence(dice: &mut RandomSequence) -> String {
             "{ALL}\ncut @leader store\nkill-daemon {node}\nwait {soon}ms\nstart {node}\nwait {later}s\nheal\n{NONE}"
         ),
         9 => format!("set {}\n{ALL}\nwait {soon}ms\nset {}\n{NONE}", dice.pick(&MODES), dice.pick(&MODES)),
+        10 => {
+            format!("cut @leader store\nset-names @leader\n{ALL}\nwait {soon}ms\n{NONE}\nwait {later}s\nheal")
+        }
         _ => NONE.to_owned(),
     }
 }
@@ -373,10 +376,52 @@ fn with_silences(script: &str, seed: u64) -> String {
     lines.join("\n")
 }
 
+/// The daemon of the leader stops or ends, and comes back at about the time when it is fenced.
+fn absence(dice: &mut RandomSequence) -> String {
+    let (roll, node) = (dice.roll(8), dice.pick(&NODES));
+    let (soon, far, later) = (dice.roll(7000), dice.roll(4), dice.roll(20));
+    let all = |verb: &str, rest: &str| NODES.map(|node| format!("{verb} {node} {rest}")).join("\n");
+    let (slow, fast, back) = (all("far", &format!("{far}s")), all("far", "0s"), all("continue", ""));
+    match roll {
+        0 => format!("stop-daemon @leader\nwait {soon}ms\n{back}"),
+        1 => format!("kill-daemon @leader\nwait {soon}ms\n{ALL_START}"),
+        2 => format!("leave @leader\nwait {soon}ms\n{ALL_START}"),
+        3 => format!("stop-daemon @leader\nwait {soon}ms\nstop-daemon {node}\nwait {later}s\n{back}"),
+        4 => {
+            format!("{slow}\nkill-daemon @leader\nwait 3s\nwait {soon}ms\n{ALL_START}\nwait {later}s\n{fast}")
+        }
+        _ => {
+            let fencer = if roll == 5 { "kill-fencer @leader\n" } else { "" };
+            format!(
+                "{slow}\nstop-daemon @leader\nwait {soon}ms\n{fencer}{back}\nwait 600ms\npartition @leader\nwait {later}s\nheal\n{fast}"
+            )
+        }
+    }
+}
+
+/// Switches remote fencing on in most scripts that have a `failure_timeout`, and adds absent daemons.
+fn with_absences(script: &str, seed: u64) -> String {
+    let mut dice = RandomSequence::new(seed, 6);
+    if !script.contains("failure_timeout") || dice.roll(4) == 0 {
+        return script.to_owned();
+    }
+    let is_calm = is_calm(script);
+    let mut lines: Vec<String> = Vec::new();
+    for line in script.lines() {
+        lines.push(line.to_owned());
+        if lines.len() == 1 {
+            lines.push("set remote_fencing=true".to_owned());
+        } else if !is_calm && line.starts_with("wait") && line.ends_with("ms") && dice.roll(8) == 0 {
+            lines.push(absence(&mut dice));
+        }
+    }
+    lines.join("\n")
+}
+
 /// Creates a script for about this many minutes. One in thirty has no faults.
 #[must_use]
 pub fn script(seed: u64, minutes: u64) -> String {
-    with_silences(&faults(seed, minutes), seed)
+    with_absences(&with_silences(&faults(seed, minutes), seed), seed)
 }
 
 fn faults(seed: u64, minutes: u64) -> String {

@@ -34,6 +34,10 @@ impl World {
             }
             ["await", job, span] => self.await_job(job, span),
             ["flap", name, span, times] => self.flap(name, span, times),
+            ["set", "remote_fencing=true"] => {
+                self.remote_fencing = true;
+                Ok(())
+            }
             ["set", pair] => self.setting(pair),
             ["pause"] => self.setting("pause=true"),
             ["resume"] => {
@@ -216,6 +220,7 @@ impl World {
             node.vote.take_if(|_| forgets);
             node.daemon = Some(SimDaemon::new(now, local, settings, node.kept.clone()));
             node.exited = None;
+            node.fencer.iter_mut().for_each(|fencer| fencer.answering.end());
             if self.planted == Some(InjectedBug::LeftLeaderForgotten) {
                 self.returns_to_old_leader(name);
             }

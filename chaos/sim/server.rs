@@ -215,8 +215,8 @@ pub struct SimServer {
     pub doomed: Option<String>,
     /// The member whose name a foreign server uses.
     pub stranger: Option<String>,
-    /// True if the operator changed `synchronous_standby_names`.
-    pub by_hand: bool,
+    /// Set if the operator changed `synchronous_standby_names`: since when the daemon can notice it.
+    pub by_hand: Option<Moment>,
     /// Bytes by which its reported flush position lags.
     pub slack: u64,
     /// Commits that were not acknowledged yet.

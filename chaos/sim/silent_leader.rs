@@ -2,6 +2,7 @@
 //! a silent leader.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use config::NodeName;
 use coordinator::{LeaderSilence, ProcessState, Upstream};
@@ -10,6 +11,10 @@ use dcs::{Epoch, Leader, Moment, SyncState, Versioned};
 use super::World;
 use super::injected::InjectedBug;
 use super::network::Traffic;
+use super::node::SimNode;
+
+/// Time in which a daemon notices a list of standbys that an operator has set, and stops Postgres.
+const NOTICED: Duration = Duration::from_millis(1500);
 
 /// Leaders whose key was deleted before their lease ended, and until when they may run.
 #[derive(Debug, Default)]
@@ -58,6 +63,28 @@ impl World {
         rest || node.server.process == ProcessState::Postmaster && self.passes(Traffic::Wal, name, leader)
     }
 
+    /// Notes which daemons cannot see now that an operator has set a list of standbys.
+    pub(super) fn overlook_lists(&mut self) {
+        let is_blind = |node: &SimNode| {
+            let stopped = &node.stopped;
+            let stands = stopped.daemon.or(stopped.main_loop).is_some() || stopped.host.is_some();
+            node.server.by_hand.is_some() && (stands || node.daemon.is_none() || !node.server.answers())
+        };
+        let blind: Vec<NodeName> =
+            self.nodes.values().filter(|node| is_blind(node)).map(|node| node.name.clone()).collect();
+        for name in blind {
+            self.node(&name).server.by_hand = Some(self.now);
+        }
+    }
+
+    /// True if this replaced leader confirms commits by the operator's own list of standbys, and its
+    /// daemon had no time to notice. No program can prevent this (F132).
+    pub(super) fn has_unnoticed_list(&self, name: &NodeName) -> bool {
+        let server = &self.nodes[name].server;
+        let is_recent = server.by_hand.is_some_and(|since| self.now.since(since) <= NOTICED);
+        is_recent && self.replaced.may_run(server.epoch, self.now)
+    }
+
     /// An injected fault: a standby replicates from the replaced leader again.
     pub(super) fn returns_to_old_leader(&mut self, name: &NodeName) {
         let old = self
@@ -74,21 +101,22 @@ impl World {
         &mut self,
         name: &NodeName,
         leader: &Leader,
-        sync: &Versioned<SyncState>,
+        sync: Option<&Versioned<SyncState>>,
     ) -> Result<(), String> {
         let known = self.asks(name, true)?;
         let found = self.store.sync.as_ref().map(|sync| sync.revision);
-        let same = found == Some(sync.revision) || self.planted == Some(InjectedBug::RecordNotCompared);
+        let same = sync.is_none_or(|sync| found == Some(sync.revision))
+            || self.planted == Some(InjectedBug::RecordNotCompared);
         if self.store.leader.as_ref() != Some(leader) || !same {
             return Err("another node changed the records".to_owned());
         }
         self.store.leader = None;
         let revision = self.store.commit();
-        if let Some(sync) = &mut self.store.sync {
-            sync.revision = revision;
+        // A fenced leader must have stopped already, so only a silent one may still run.
+        if sync.is_some() {
+            self.store.sync.iter_mut().for_each(|sync| sync.revision = revision);
+            self.replaced.0.insert(leader.epoch, self.now + self.store.longest());
         }
-        let until = self.now + self.store.longest();
-        self.replaced.0.insert(leader.epoch, until);
         if known { Ok(()) } else { Err("the store did not answer in time".to_owned()) }
     }
 }

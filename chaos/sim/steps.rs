@@ -32,6 +32,8 @@ impl World {
         self.forget(&mut seen);
         self.break_promise(&mut seen);
         self.blind(name, &mut seen);
+        self.give_terms(name, &seen);
+        self.ask_fencer(name, false);
         let (now, past) = (self.now, std::mem::take(&mut self.daemon(name).memory));
         let mut decision = decide(&seen, past);
         self.pervert(name, &seen, &mut decision);
@@ -141,7 +143,8 @@ impl World {
             Step::SeekVotes { names, epoch } => self.seek_votes(name, names, *epoch),
             Step::GoOn { epoch, sent, span, until } => self.go_on(name, *epoch, *sent, *span, *until),
             Step::Acquire(_) | Step::Adopt { .. } | Step::Release { .. } => self.lease(name, step)?,
-            Step::RemoveLeader { leader, sync } => self.remove_leader(name, leader, sync)?,
+            Step::RemoveLeader { leader, sync } => self.remove_leader(name, leader, sync.as_ref())?,
+            Step::Fence(_) => self.ask_fencer(name, true),
             Step::ClaimTimeline(claim) => self.claim(name, *claim)?,
             Step::Ask(names) => self.ask(name, names),
             Step::Summon(names) => self.summon(name, names),
@@ -413,6 +416,7 @@ pub(super) const fn only_asks(step: &Step) -> bool {
         step,
         Step::Ask(_)
             | Step::Summon(_)
+            | Step::Fence(_)
             | Step::ReadLineage(_)
             | Step::SeekLeave(_)
             | Step::SeekVotes { .. }

@@ -90,7 +90,7 @@ impl World {
             let now = self.now;
             let server = &mut self.node(name).server;
             let old = std::mem::replace(&mut server.names, SimStandbyNames::new(text.clone()));
-            server.by_hand = false;
+            server.by_hand = None;
             server.stragglers.push((now + STRAGGLER, old));
             self.soon(name);
             return Ok(());
@@ -243,8 +243,10 @@ impl World {
             let done: Vec<Wal> = done;
             // Do not protect commits that only a foreign server acknowledged (F133), or that passed
             // because of a list that the operator set (F132).
-            let kept: Vec<bool> =
-                done.iter().map(|wal| enough(wal, false) && !server.by_hand && !server.beyond).collect();
+            let kept: Vec<bool> = done
+                .iter()
+                .map(|wal| enough(wal, false) && server.by_hand.is_none() && !server.beyond)
+                .collect();
             self.node(name).server.waiting = waiting;
             let waits =
                 !matches!(self.nodes[name].server.names.wait, RequiredAcks::Nobody | RequiredAcks::Foreign);

@@ -104,6 +104,9 @@ const SAFETY: [&str; 5] = [
 
 /// The `ttl` of a new cluster, in seconds (docs/src/concepts/lease.md).
 const NEW_TTL: u64 = 10;
+/// The same on the embedded store without synchronous replication. There a failover waits for the
+/// lease, and the store elects its own leader in less than a second.
+const NEW_SHORT_TTL: u64 = 3;
 
 impl Default for ClusterConfig {
     /// The defaults for missing settings (as in Patroni).
@@ -268,13 +271,17 @@ impl ClusterConfig {
         }
     }
 
-    /// The first document of a new cluster: `bootstrap.dcs`, with a `ttl` of 10 seconds and
-    /// `failsafe_mode` if it does not set them.
+    /// The first document of a new cluster: `bootstrap.dcs`, with `ttl` and `failsafe_mode` if it
+    /// does not set them.
     #[must_use]
-    pub fn default_document(bootstrap_dcs: Option<&Value>) -> Value {
+    pub fn default_document(bootstrap_dcs: Option<&Value>, is_embedded: bool) -> Value {
         let mut document = bootstrap_dcs.cloned().filter(Value::is_object).unwrap_or_else(|| json!({}));
+        let is_asynchronous = Self::from_document(&document).0.synchronous_mode == SynchronousMode::Off;
+        // A `loop_wait` or `retry_timeout` of the operator would not fit into the short `ttl`.
+        let is_timed = ["loop_wait", "retry_timeout"].iter().any(|key| document.get(key).is_some());
+        let ttl = if is_embedded && is_asynchronous && !is_timed { NEW_SHORT_TTL } else { NEW_TTL };
         if let Value::Object(map) = &mut document {
-            for (key, value) in [("ttl", Value::from(NEW_TTL)), ("failsafe_mode", Value::Bool(true))] {
+            for (key, value) in [("ttl", Value::from(ttl)), ("failsafe_mode", Value::Bool(true))] {
                 if map.get(key).is_none_or(Value::is_null) {
                     map.insert(key.to_owned(), value);
                 }

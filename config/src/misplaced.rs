@@ -23,6 +23,7 @@ const SAFETY: &[&str] = &[
     "standby_cluster.host",
     "matriarch.deletion_protection",
     "matriarch.lease_firewall",
+    "matriarch.remote_fencing",
     "matriarch.rewind",
     "postgresql.pre_promote",
     "postgresql.pg_hba",

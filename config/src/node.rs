@@ -147,6 +147,9 @@ pub struct MatriarchConfig {
     pub recorder: RecorderConfig,
     /// Whether the kernel closes the port of Postgres at the end of the lease.
     pub lease_firewall: LeaseFirewall,
+    /// Whether standbys may have Postgres killed by the fencer of a leader whose daemon is stopped or
+    /// gone.
+    pub remote_fencing: bool,
     /// The keys of [`SHARED`] that the node's file sets.
     local: [bool; SHARED.len()],
 }
@@ -173,6 +176,13 @@ pub(crate) struct MachineInfo {
 }
 
 impl NodeConfig {
+    /// The settings with which this node would create a cluster.
+    #[must_use]
+    pub fn first_document(&self) -> serde_json::Value {
+        let is_embedded = self.store.as_ref().is_some_and(StoreConfig::is_embedded);
+        crate::ClusterConfig::default_document(self.bootstrap.dcs.as_ref(), is_embedded)
+    }
+
     /// Reads a tree and adds errors to `problems`. Returns `None` if a required setting is missing.
     pub(crate) fn from_tree(
         tree: &YamlNode,
@@ -272,6 +282,9 @@ impl MatriarchConfig {
             snapshot_command: read::text(tree, "matriarch.snapshot_command"),
             recorder,
             lease_firewall,
+            remote_fencing: read::text(tree, "matriarch.remote_fencing")
+                .and_then(|word| quantity::boolean(&word))
+                != Some(false),
             local,
         };
         unset.with(tree, [false; SHARED.len()])

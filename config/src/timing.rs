@@ -26,6 +26,18 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
             "write at least 300ms, or 0 to always wait for the end of the lease",
         ));
     }
+    if silence >= config.ttl && tree.get("failure_timeout").is_some() {
+        problems.push(Problem::warning(
+            &tree.place_of("failure_timeout"),
+            &format!("{prefix}failure_timeout"),
+            format!(
+                "is {}, and has no effect: the lease ends after {} (ttl)",
+                shown(silence),
+                shown(config.ttl)
+            ),
+            "write less than ttl, or 0 to always wait for the end of the lease",
+        ));
+    }
     let (place, path) = (tree.place_of("ttl"), format!("{prefix}ttl"));
     let written = (config.loop_wait, config.retry_timeout);
     let patroni = config.ttl >= PATRONI;

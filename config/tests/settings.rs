@@ -89,18 +89,34 @@ fn a_ttl_below_2_seconds_is_refused() {
 
 #[test]
 fn a_new_cluster_gets_other_defaults_than_an_old_one() {
-    assert_eq!(ClusterConfig::default_document(None), json!({"ttl": 10, "failsafe_mode": true}));
+    assert_eq!(ClusterConfig::default_document(None, false), json!({"ttl": 10, "failsafe_mode": true}));
     let dcs = json!({"loop_wait": 2, "postgresql": {"parameters": {"a": "1.10"}}});
     assert_eq!(
-        ClusterConfig::default_document(Some(&dcs)),
+        ClusterConfig::default_document(Some(&dcs), false),
         json!({"ttl": 10, "failsafe_mode": true, "loop_wait": 2, "postgresql": {"parameters": {"a": "1.10"}}})
     );
     let chosen = json!({"ttl": 40, "failsafe_mode": false});
-    assert_eq!(ClusterConfig::default_document(Some(&chosen)), chosen);
+    assert_eq!(ClusterConfig::default_document(Some(&chosen), false), chosen);
     let old = cluster(&json!({}));
     assert_eq!((old.ttl, old.failsafe_mode), (Duration::from_secs(30), false));
-    let (_, problems) = ClusterConfig::from_document(&ClusterConfig::default_document(None));
+    let (_, problems) = ClusterConfig::from_document(&ClusterConfig::default_document(None, false));
     assert_eq!(problems, [], "the default needs no comment");
+    let embedded = |dcs: Value| ClusterConfig::default_document(Some(&dcs), true);
+    assert_eq!(embedded(json!({})), json!({"ttl": 3, "failsafe_mode": true}));
+    assert_eq!(ClusterConfig::from_document(&embedded(json!({}))).1, []);
+    assert_eq!(embedded(json!({"synchronous_mode": "quorum"}))["ttl"], 10, "its failover needs no lease");
+    assert_eq!(embedded(json!({"retry_timeout": 4}))["ttl"], 10);
+}
+
+#[test]
+fn a_failure_timeout_that_cannot_work_is_named() {
+    let told = |timeout: &str| {
+        let (found, problems) = ClusterConfig::from_document(&json!({"ttl": 10, "failure_timeout": timeout}));
+        (found.failure_timeout.as_millis(), problems.iter().map(ToString::to_string).collect::<Vec<_>>())
+    };
+    assert_eq!(told("2s"), (2000, Vec::new()));
+    assert!(matches!(&told("50ms"), (300, said) if said.len() == 1 && said[0].contains("at least 300ms")));
+    assert!(matches!(&told("10s"), (_, said) if said.len() == 1 && said[0].contains("has no effect")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use crate::bootstrap::takeover;
 use crate::decision::Decision;
-use crate::election::silent_leader;
+use crate::election::{remote_fencing, silent_leader};
 use crate::leader::{data_dir_missing, promote, stale_key};
 use crate::memory::Memory;
 use crate::observation::{LeaderKeyState, Observation};
@@ -77,7 +77,9 @@ fn judge(observation: &Observation, memory: Memory) -> Decision {
         LeaderKeyState::HeldBy(name) if store_rollback::by_old_key(observation, &observation.view()) => {
             replica::hold(observation, memory, name)
         }
-        LeaderKeyState::HeldBy(name) => match silent_leader::replace(observation, &memory, &name) {
+        LeaderKeyState::HeldBy(name) => match remote_fencing::replace(observation, &memory, &name)
+            .or_else(|| silent_leader::replace(observation, &memory, &name))
+        {
             Some(decision) => decision,
             None => silent_leader::wake(observation, &name, replica::decide(observation, memory, &name)),
         },

@@ -41,6 +41,7 @@ mod update_memory;
 pub use decide::decide;
 pub use decision::Decision;
 pub use election::candidates::obstacles;
+pub use election::remote_fencing::fencer_terms;
 pub use election::silent_leader::is_cut_off;
 pub use failure::{Failure, joins};
 pub use memory::{
@@ -50,10 +51,10 @@ pub use memory::{
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
-    FailsafeState, FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, LeaderHistory, LeaderKeyState,
-    LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests, OperatorRequest, OwnPromise, Peer,
-    PeerReply, ReinitCheck, RequestedAction, RestoredStore, StoreState, SyncWrites, TakeoverState, ThisNode,
-    Timelines,
+    FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
+    LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
+    OperatorRequest, OwnPromise, Peer, PeerReply, ReinitCheck, RequestedAction, RestoredStore, StoreState,
+    SyncWrites, TakeoverState, ThisNode, Timelines,
 };
 pub use obstacle::Obstacle;
 pub use postgres::{

@@ -95,7 +95,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         takeover: None,
         jobs: Default::default(),
         peers: Arc::default(),
-        silence: None,
+        leader_host: crate::LeaderHost::default(),
         requests: Default::default(),
     }
 }

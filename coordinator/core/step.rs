@@ -28,13 +28,15 @@ pub enum Step {
     /// Take the leader lease if it is free. The same write reserves a timeline number, so that no
     /// other leader uses it.
     Acquire(TimelineClaim),
-    /// Delete the key of a leader whose host does not answer, before its lease ends. The same write
-    /// keeps the old leader from changing the sync record.
+    /// Ask the fencer of this leader to kill Postgres, because its daemon is stopped or gone.
+    Fence(NodeName),
+    /// Delete the key of a silent or fenced leader before its lease ends.
     RemoveLeader {
         /// The leader key that must still be there.
         leader: Leader,
-        /// The sync record that must still be there.
-        sync: Versioned<SyncState>,
+        /// The sync record that must still be there. The same write keeps the old leader from changing
+        /// it. `None` if the Postgres of the old leader has ended.
+        sync: Option<Versioned<SyncState>>,
     },
     /// Reserve another timeline number in the same epoch, because the first one is already used.
     ClaimTimeline(TimelineClaim),
@@ -126,6 +128,7 @@ impl fmt::Display for Step {
             Self::GiveUpInitialize => f.write_str("give up initialize"),
             Self::RestoreConfig => f.write_str("write config"),
             Self::Acquire(_) => f.write_str("acquire lease"),
+            Self::Fence(leader) => write!(f, "ask the fencer of {leader} to kill Postgres"),
             Self::RemoveLeader { leader, .. } => write!(f, "delete the leader key of {}", leader.name),
             Self::ClaimTimeline(claim) => write!(f, "claim timeline {}", claim.timeline),
             Self::Adopt { .. } => f.write_str("adopt lease"),

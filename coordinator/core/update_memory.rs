@@ -6,6 +6,7 @@ use core::time::Duration;
 use config::NodeName;
 use dcs::{ClusterView, Epoch, Initialize, Lsn, Moment};
 
+use crate::election::silent_leader;
 use crate::failure::Failure;
 use crate::leader::switchover;
 use crate::memory::{
@@ -14,6 +15,7 @@ use crate::memory::{
 };
 use crate::observation::{JobOutcome, LeaderKeyState, Observation, PeerReply};
 use crate::postgres::{DataDirState, ProcessState};
+use crate::sync::primary;
 use crate::tags::{is_true, slot_name};
 use crate::task::Task;
 use crate::timeline;
@@ -203,6 +205,8 @@ fn synchronous(sync: &mut SyncMemory, seen: &Observation) {
         // After its promotion, some processes may still use a list from before.
         sync.active_names = None;
     }
+    let relied_on = silent_leader::is_replaceable(seen) && seen.holds_lease() && primary::is_uncovered(seen);
+    sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| relied_on);
     let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_return(seen);
     sync.replaced_record = sync.replaced_record.take().filter(kept);
 }

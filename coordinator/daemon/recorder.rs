@@ -438,7 +438,7 @@ mod tests {
             timelines: Default::default(),
             jobs: Default::default(),
             peers: Arc::default(),
-            silence: None,
+            leader_host: coordinator::LeaderHost::default(),
             requests: Default::default(),
         }
     }

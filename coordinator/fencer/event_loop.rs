@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
+use std::net::UdpSocket;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,6 +20,7 @@ use crate::adoption::AdoptionSocket;
 use crate::cgroup_kill::CgroupKiller;
 use crate::firewall::Firewall;
 use crate::privileges;
+use crate::remote::RemotePort;
 use crate::rest_port::RestPort;
 use crate::watchdog::Watchdog;
 use fencing::deadline::{Deadline, Now};
@@ -53,6 +55,7 @@ struct FencerState {
     /// start times.
     leftovers: Vec<(u32, u64)>,
     rest_port: RestPort,
+    remote: RemotePort,
     report: FencerReport,
     sample: Moment,
     buffer: Vec<u8>,
@@ -69,13 +72,7 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
     let mut adoption_socket = AdoptionSocket::open()?;
     let granted = privileges::take();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-    let report = FencerReport {
-        pid: std::process::id(),
-        locked: granted.locked,
-        realtime: granted.realtime,
-        spared: granted.spared,
-        ..FencerReport::default()
-    };
+    let report = FencerReport { pid: std::process::id(), granted, ..FencerReport::default() };
     let (sample, buffer) = (Moment::default(), vec![0; LARGEST]);
     let (watchdog, leftovers, rest_port) = (Watchdog::default(), Vec::new(), RestPort::default());
     let (armed, postmaster, struck) = (None, None, false);
@@ -89,6 +86,7 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
         firewall,
         leftovers,
         rest_port,
+        remote: RemotePort::default(),
         report,
         sample,
         buffer,
@@ -96,10 +94,17 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
     let mut daemon = Some(daemon);
     let mut guest = None;
     fencer.tell(daemon.as_ref());
+    let mut now = Moment::now();
     loop {
-        let due = fencer.set(&timer)?;
-        let ready =
-            wait([&timer, fencer.firewall.changed()], daemon.as_ref(), &adoption_socket, guest.as_ref())?;
+        let due = fencer.set(&timer, now)?;
+        let standbys = fencer.remote.socket(now);
+        let ready = wait(
+            [&timer, fencer.firewall.changed()],
+            daemon.as_ref(),
+            &adoption_socket,
+            guest.as_ref(),
+            standbys,
+        )?;
         if ready.timer {
             fencer.note_waking(due);
         }
@@ -108,6 +113,7 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
         }
         if ready.daemon && !fencer.hear(daemon.as_ref()) {
             daemon = None;
+            fencer.remote.lost_daemon(Moment::now());
         }
         if ready.adoption_socket {
             guest = adoption_socket.answer();
@@ -116,18 +122,25 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
         {
             let first = AdoptionSocket::first_message(&successor);
             if first == Some(FencerCommand::RestPort) {
+                fencer.remote.expect_daemon();
                 fencer.rest_port.give(&successor);
             } else if adoption_socket.admit(first.as_ref()) {
                 daemon = Some(successor);
+                fencer.remote.set(None);
                 fencer.report.number = 0;
                 fencer.tell(daemon.as_ref());
             }
         }
         fencer.rest_port.watch(daemon.is_some(), Moment::now());
+        if ready.standby {
+            fencer.answer_standby(daemon.as_ref());
+        }
         fencer.judge(daemon.as_ref());
         fencer.tend(daemon.as_ref());
+        now = Moment::now();
         let has_work = fencer.armed.is_some()
             || fencer.rest_port.closes().is_some()
+            || fencer.remote.is_awaited(now)
             || fencer.watchdog.is_open()
             || !fencer.leftovers.is_empty();
         if daemon.is_none() && !has_work {
@@ -144,6 +157,7 @@ struct ReadySources {
     daemon: bool,
     adoption_socket: bool,
     guest: bool,
+    standby: bool,
 }
 
 /// Waits for an event. The socket for a new daemon is checked only while no daemon is connected.
@@ -152,6 +166,7 @@ fn wait(
     daemon: Option<&OwnedFd>,
     adoption_socket: &AdoptionSocket,
     guest: Option<&OwnedFd>,
+    standbys: Option<&UdpSocket>,
 ) -> io::Result<ReadySources> {
     let mut sources = vec![PollFd::new(timer, PollFlags::IN), PollFd::new(firewall, PollFlags::IN)];
     let first = daemon.or_else(|| adoption_socket.listener());
@@ -165,6 +180,7 @@ fn wait(
         ),
     );
     sources.extend(guest.map(|guest| PollFd::new(guest, PollFlags::IN)));
+    sources.extend(standbys.map(|socket| PollFd::new(socket, PollFlags::IN)));
     match poll(&mut sources, first.is_none().then_some(&pause)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => {}
         Err(error) => return Err(error.into()),
@@ -175,7 +191,8 @@ fn wait(
         firewall: ready(1),
         daemon: daemon.is_some() && ready(2),
         adoption_socket: daemon.is_none() && ready(2),
-        guest: ready(3),
+        guest: guest.is_some() && ready(3),
+        standby: ready(3 + usize::from(guest.is_some())),
     })
 }
 
@@ -184,8 +201,8 @@ impl FencerState {
     /// of the timer.
     ///
     /// The timer fires exactly at the deadline of the first clock. For the second clock, it fires
-    /// earlier and checks again at shorter intervals.
-    fn set(&mut self, timer: &OwnedFd) -> io::Result<Moment> {
+    /// earlier and checks again at shorter intervals. `since` is when the loop last checked its state.
+    fn set(&mut self, timer: &OwnedFd, since: Moment) -> io::Result<Moment> {
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let now = Now::read();
         if now.boot >= self.sample {
@@ -201,7 +218,10 @@ impl FencerState {
         });
         let leaves = (!self.leftovers.is_empty()).then(|| now.boot + AGAIN);
         let tended = self.watchdog.next(self.armed.as_ref().map(|(deadline, _)| *deadline), now);
-        let next = [next, leaves, tended, self.rest_port.closes()].into_iter().flatten().min();
+        let next = [next, leaves, tended, self.rest_port.closes(), self.remote.next(since)]
+            .into_iter()
+            .flatten()
+            .min();
         let value = next.map_or(zero, |next| {
             let nanos = i64::try_from(next.0.max(1)).unwrap_or(i64::MAX);
             Timespec { tv_sec: nanos / 1_000_000_000, tv_nsec: nanos % 1_000_000_000 }
@@ -249,8 +269,11 @@ impl FencerState {
     }
 
     fn obey(&mut self, order: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
+        self.remote.heard_daemon();
         match order {
             FencerCommand::Arm { number, deadline, home } => {
+                // The daemon may start a server next, so no standby may hear that all have ended.
+                self.remote.set(None);
                 let deadline = self.armed.take().map_or(deadline, |(before, _)| before.then(deadline));
                 self.armed = Some((deadline, home));
                 if descriptor.is_some() {
@@ -278,6 +301,7 @@ impl FencerState {
                     Some(_) => self.leftovers = self.left_over(),
                     None => self.firewall.expect_old_rules(),
                 }
+                self.remote.set(None);
                 self.armed = None;
                 self.report.number = number;
                 self.tell(Some(daemon));
@@ -286,6 +310,10 @@ impl FencerState {
             FencerCommand::RestPort => self.rest_port.keep(descriptor),
             FencerCommand::Watch(wish) => self.watchdog.wish(wish),
             FencerCommand::Firewall(filter) => self.firewall.set(filter),
+            FencerCommand::Remote(terms) => {
+                let guarded = self.armed.as_ref().map(|(deadline, _)| deadline.epoch);
+                self.remote.set(terms.filter(|terms| Some(terms.epoch) == guarded));
+            }
             // Valid only as the first message of a new connection.
             FencerCommand::Claim(_) => {}
         }
@@ -294,6 +322,19 @@ impl FencerState {
     fn cover(&mut self, postmaster: Option<OwnedFd>) {
         self.groups.guard(postmaster.as_ref());
         self.postmaster = postmaster;
+    }
+
+    /// Answers the request of a standby. If it may have the instance killed, the deadline is now.
+    fn answer_standby(&mut self, daemon: Option<&OwnedFd>) {
+        let now = Now::read();
+        let Some(request) = self.remote.receive(now.boot) else { return };
+        if self.remote.may_kill(&request, now.boot)
+            && let Some((deadline, _)) = &mut self.armed
+        {
+            *deadline = deadline.no_later_than(Deadline::grace(Duration::ZERO, now));
+            self.judge(daemon);
+        }
+        self.remote.answer(&request, Moment::now());
     }
 
     /// Kills the instance if its deadline has passed.
@@ -356,7 +397,10 @@ impl FencerState {
             }
         }
         let (watch, firewall) = (self.watchdog.watch(), self.firewall.state());
-        if (self.report.watch, self.report.firewall) != (watch, firewall) {
+        if (self.report.watch, self.report.firewall, self.report.remote)
+            != (watch, firewall, self.remote.report)
+        {
+            self.report.remote = self.remote.report;
             (self.report.watch, self.report.firewall) = (watch, firewall);
             self.tell(daemon);
         }
@@ -367,6 +411,7 @@ impl FencerState {
         let from = due.boot.min(killed.signalled);
         self.armed = None;
         self.postmaster = None;
+        self.remote.killed(Moment::now());
         self.report.kills += 1;
         self.report.signalled = nanos(killed.signalled.since(from));
         self.report.gone = nanos(killed.gone.since(from));
@@ -391,6 +436,7 @@ impl FencerState {
     fn tell(&mut self, daemon: Option<&OwnedFd>) {
         let Some(daemon) = daemon else { return };
         let in_force = self.armed.as_ref().map(|(deadline, _)| *deadline);
+        self.report.remote = self.remote.report;
         self.report.armed = in_force.is_some();
         self.report.epoch = in_force.map_or(Epoch(0), |deadline| deadline.epoch);
         self.report.until = in_force.map_or(Moment::default(), |deadline| deadline.boot);

@@ -1,7 +1,7 @@
 //! The fencer kills all processes of one instance at a deadline, even if the daemon hangs.
 //!
 //! The daemon starts it in its own directory, with a socket as standard input. The fencer never
-//! extends a deadline by itself. It waits only for its socket, its timer, and killed processes.
+//! extends a deadline by itself. It waits only for its sockets, its timer, and killed processes.
 
 mod adoption;
 mod cgroup_kill;
@@ -9,6 +9,7 @@ mod event_loop;
 mod firewall;
 mod nftables;
 mod privileges;
+mod remote;
 mod rest_port;
 mod sched;
 mod watchdog;

@@ -7,21 +7,11 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::sched;
 use fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan};
+use fencing::protocol::Granted;
 
 /// Enough memory for the fencer, in bytes. If the limit is lower, only the current memory is
 /// locked, because later allocations could fail.
 const AMPLE: u64 = 64 << 20;
-
-/// The permissions that were granted.
-#[derive(Debug, Clone, Copy)]
-pub struct GrantedPrivileges {
-    /// Its memory is locked.
-    pub locked: bool,
-    /// It has real-time priority.
-    pub realtime: bool,
-    /// The OOM killer does not choose it.
-    pub spared: bool,
-}
 
 /// Blocks all signals, so that a terminal or a service stop does not end the fencer. It ends when
 /// its socket is closed.
@@ -30,7 +20,7 @@ pub fn ignore_signals() {
 }
 
 /// Requests all privileges.
-pub fn take() -> GrantedPrivileges {
+pub fn take() -> Granted {
     let spared = std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
     rehearse();
     let ample = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
@@ -39,7 +29,7 @@ pub fn take() -> GrantedPrivileges {
     } else {
         mlockall(MlockAllFlags::CURRENT)
     };
-    GrantedPrivileges { locked: locked.is_ok(), realtime: sched::realtime(), spared }
+    Granted { locked: locked.is_ok(), realtime: sched::realtime(), spared }
 }
 
 /// Scans the process table once for an instance that does not exist. This loads the code and memory

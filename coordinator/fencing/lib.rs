@@ -7,4 +7,5 @@ pub mod kill;
 pub mod last_kill;
 pub mod process_table;
 pub mod protocol;
+pub mod remote;
 pub mod test_faults;

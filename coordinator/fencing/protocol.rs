@@ -3,14 +3,16 @@
 //! Messages contain plain numbers, so that no library is needed. Invalid messages are ignored.
 
 use std::ffi::OsString;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
+use std::time::Duration;
 
-use dcs::{Epoch, Moment};
+use dcs::{Epoch, Moment, Revision};
 
 use super::deadline::Deadline;
 use super::process_table::DataDirIdentity;
+use super::remote::FencerKey;
 
 /// Maximum size of a message: a path, a program name, and numbers.
 pub const LARGEST: usize = 8192;
@@ -65,6 +67,40 @@ pub enum FencerCommand {
     /// Keeps the attached listening socket of the REST server for the next daemon; without one, the
     /// port closes. As the first message on the socket, asks for it.
     RestPort,
+    /// Lets the fencer answer standbys until it is armed or disarmed again. `None`: it does not
+    /// answer.
+    Remote(Option<RemoteTerms>),
+}
+
+/// What the fencer needs to answer standbys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemoteTerms {
+    /// The UDP port.
+    pub address: SocketAddr,
+    /// The key that signs requests and answers.
+    pub key: FencerKey,
+    /// The epoch of the leader key.
+    pub epoch: Epoch,
+    /// The revision of the leader key.
+    pub revision: Revision,
+    /// Process ID of the daemon.
+    pub daemon: u32,
+    /// How long the daemon may be stopped before a standby can have Postgres killed. `None`: until
+    /// the deadline.
+    pub patience: Option<Duration>,
+}
+
+/// What the fencer has answered to standbys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RemoteReport {
+    /// The last revision of the leader key for which it answers that Postgres has ended. 0 if none.
+    pub fenced: Revision,
+    /// Why the port cannot be opened, as an error number (errno). 0 if it can.
+    pub error: i32,
+    /// The first sender of a request with a wrong signature.
+    pub wrong_secret: Option<IpAddr>,
+    /// The first sender that asked to kill the Postgres of another epoch.
+    pub other_epoch: Option<IpAddr>,
 }
 
 /// The settings of a watchdog.
@@ -143,6 +179,17 @@ impl FirewallState {
     }
 }
 
+/// The permissions that were granted to the fencer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Granted {
+    /// Its memory is locked.
+    pub locked: bool,
+    /// It has real-time priority.
+    pub realtime: bool,
+    /// The OOM killer does not choose it.
+    pub spared: bool,
+}
+
 /// Reports of the fencer: one after each numbered message, and after each kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FencerReport {
@@ -166,16 +213,14 @@ pub struct FencerReport {
     pub signalled: u64,
     /// Time from the last deadline until no process was left, in nanoseconds.
     pub gone: u64,
-    /// Its memory is locked.
-    pub locked: bool,
-    /// It has real-time priority.
-    pub realtime: bool,
-    /// The OOM killer does not choose it.
-    pub spared: bool,
+    /// The permissions that it has.
+    pub granted: Granted,
     /// State of the watchdog.
     pub watch: WatchdogState,
     /// State of the lease firewall.
     pub firewall: FirewallState,
+    /// Answers to standbys.
+    pub remote: RemoteReport,
 }
 
 impl FencerCommand {
@@ -214,6 +259,15 @@ impl FencerCommand {
             }
             Self::Claim(nonce) => [b"S".as_slice(), nonce.as_slice()].concat(),
             Self::RestPort => message(b'P', &[]),
+            Self::Remote(None) => message(b'N', &[]),
+            Self::Remote(Some(terms)) => {
+                let patience =
+                    terms.patience.map_or(0, |span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
+                let numbers =
+                    [epoch(terms.epoch), terms.revision.0.cast_unsigned(), terms.daemon.into(), patience];
+                [&message(b'N', &numbers), terms.key.0.as_slice(), terms.address.to_string().as_bytes()]
+                    .concat()
+            }
         }
     }
 
@@ -257,6 +311,8 @@ impl FencerCommand {
             }
             b'S' => rest.try_into().ok().map(Self::Claim),
             b'P' => Some(Self::RestPort),
+            b'N' if rest.is_empty() => Some(Self::Remote(None)),
+            b'N' => take_terms(rest).map(|terms| Self::Remote(Some(terms))),
             _ => None,
         }
     }
@@ -282,14 +338,25 @@ impl FencerReport {
             self.kills,
             self.signalled,
             self.gone,
-            self.locked.into(),
-            self.realtime.into(),
-            self.spared.into(),
+            self.granted.locked.into(),
+            self.granted.realtime.into(),
+            self.granted.spared.into(),
             watch,
             value,
             self.firewall.encode(),
         ];
-        message(b'R', &numbers)
+        let remote = &self.remote;
+        let mut report = message(b'R', &numbers);
+        report.extend(remote.fenced.0.to_le_bytes());
+        report.extend(u64::from(remote.error.unsigned_abs()).to_le_bytes());
+        for sender in [remote.wrong_secret, remote.other_epoch] {
+            report.extend(match sender {
+                Some(IpAddr::V4(address)) => address.to_ipv6_mapped().octets(),
+                Some(IpAddr::V6(address)) => address.octets(),
+                None => Ipv6Addr::UNSPECIFIED.octets(),
+            });
+        }
+        report
     }
 
     /// Decodes a report. `None` if it is invalid.
@@ -307,10 +374,12 @@ impl FencerReport {
             kills: take(rest)?,
             signalled: take(rest)?,
             gone: take(rest)?,
-            locked: take(rest)? == 1,
-            realtime: take(rest)? == 1,
-            spared: take(rest)? == 1,
-            // Earlier versions of the fencer have no watchdog and no lease firewall.
+            granted: Granted {
+                locked: take(rest)? == 1,
+                realtime: take(rest)? == 1,
+                spared: take(rest)? == 1,
+            },
+            // Earlier versions of the fencer have no watchdog, no lease firewall and no remote fencing.
             watch: match (take(rest).unwrap_or(0), take(rest).unwrap_or(0)) {
                 (1, seconds) => WatchdogState::Active(seconds),
                 (2, seconds) => WatchdogState::TooLong(seconds),
@@ -318,6 +387,12 @@ impl FencerReport {
                 _ => WatchdogState::Off,
             },
             firewall: FirewallState::decode(take(rest).unwrap_or(0)),
+            remote: RemoteReport {
+                fenced: Revision(take(rest).unwrap_or(0).cast_signed()),
+                error: i32::try_from(take(rest).unwrap_or(0)).unwrap_or(libc::EIO),
+                wrong_secret: take_sender(rest),
+                other_epoch: take_sender(rest),
+            },
         })
     }
 }
@@ -338,6 +413,23 @@ fn take(rest: &mut &[u8]) -> Option<u64> {
     let (number, after) = rest.split_first_chunk()?;
     *rest = after;
     Some(u64::from_le_bytes(*number))
+}
+
+fn take_terms(mut rest: &[u8]) -> Option<RemoteTerms> {
+    let (epoch, revision) = (Epoch(take(&mut rest)?.cast_signed()), Revision(take(&mut rest)?.cast_signed()));
+    let daemon = take(&mut rest)?.try_into().ok()?;
+    let patience = Some(Duration::from_nanos(take(&mut rest)?)).filter(|span| !span.is_zero());
+    let (key, address) = rest.split_first_chunk()?;
+    let address = std::str::from_utf8(address).ok()?.parse().ok()?;
+    Some(RemoteTerms { address, key: FencerKey(*key), epoch, revision, daemon, patience })
+}
+
+fn take_sender(rest: &mut &[u8]) -> Option<IpAddr> {
+    let (octets, after) = rest.split_first_chunk::<16>()?;
+    *rest = after;
+    Some(Ipv6Addr::from(*octets))
+        .filter(|address| !address.is_unspecified())
+        .map(|address| address.to_canonical())
 }
 
 fn take_deadline(rest: &mut &[u8]) -> Option<Deadline> {
@@ -362,6 +454,15 @@ mod tests {
             FencerCommand::Cover,
             FencerCommand::Claim([7; NONCE]),
             FencerCommand::RestPort,
+            FencerCommand::Remote(None),
+            FencerCommand::Remote(Some(RemoteTerms {
+                address: "[::1]:8008".parse().unwrap(),
+                key: FencerKey([3; 32]),
+                epoch: Epoch(4),
+                revision: Revision(6),
+                daemon: 77,
+                patience: Some(Duration::from_millis(300)),
+            })),
             FencerCommand::Watch(None),
             FencerCommand::Watch(Some(WatchdogSettings {
                 device: "/dev/wd".into(),
@@ -390,7 +491,7 @@ mod tests {
             armed: true,
             epoch: Epoch(3),
             gone: 12,
-            spared: true,
+            granted: Granted { spared: true, ..Granted::default() },
             ..FencerReport::default()
         };
         for watch in [
@@ -407,8 +508,14 @@ mod tests {
             let report = FencerReport { firewall, ..report };
             assert_eq!(FencerReport::decode(&report.encode()), Some(report));
         }
+        let (wrong_secret, other_epoch) = ("10.0.0.1".parse().ok(), "::1".parse().ok());
+        let remote = RemoteReport { fenced: Revision(6), error: 98, wrong_secret, other_epoch };
+        assert_eq!(
+            FencerReport::decode(&FencerReport { remote, ..report }.encode()),
+            Some(FencerReport { remote, ..report })
+        );
         let earlier = report.encode();
-        assert_eq!(FencerReport::decode(&earlier[..earlier.len() - 24]), Some(report));
+        assert_eq!(FencerReport::decode(&earlier[..earlier.len() - 72]), Some(report));
     }
 
     #[test]

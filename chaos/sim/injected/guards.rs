@@ -89,6 +89,10 @@ impl World {
                     sync.value.standbys.insert(leader);
                 }
             }
+            InjectedBug::OldAnswerUsed => {
+                let key = seen.view().leader.as_ref().map(|key| key.revision);
+                seen.leader_host.fencer.iter_mut().for_each(|answer| answer.fenced = answer.fenced.and(key));
+            }
             InjectedBug::SummonsIgnored => seen.requests.detach = None,
             InjectedBug::RefusalForgotten => seen.sync.refused = None,
             InjectedBug::PrimaryForgotten if seen.postgres.process == ProcessState::Gone => {
@@ -157,6 +161,9 @@ impl World {
                 if let Some(id) = self.nodes[name].identity() {
                     decision.steps = vec![Step::WriteInitialize(id), Step::RestoreConfig];
                 }
+            }
+            InjectedBug::ChangedListIgnored if decision.because == Reason::StandbyNamesChanged => {
+                decision.steps.clear()
             }
             InjectedBug::ClaimKept => decision.steps.retain(|step| !matches!(step, Step::GiveUpInitialize)),
             InjectedBug::ListAssumed => {

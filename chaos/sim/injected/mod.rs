@@ -150,10 +150,28 @@ pub enum InjectedBug {
     VoteForgotten,
     /// A member forgets its promises in a restart.
     PromiseLostAtRestart,
+    /// A leader without the store goes on although an operator has changed its list of standbys.
+    ChangedListIgnored,
+    /// The fencer answers that Postgres has ended, and has not killed it.
+    AnswersWithoutKill,
+    /// A fenced leader starts Postgres again under the same leader key.
+    KeyNotWrittenAgain,
+    /// A standby uses the fencer's answer for a leader key that was written again.
+    OldAnswerUsed,
+    /// The fencer is not told that the daemon ends on purpose.
+    HandoverUnannounced,
+    /// The fencer does not wait for a daemon that is started again after a crash.
+    RestartNotAwaited,
+    /// The fencer kills the Postgres of a daemon that is only slow.
+    SlowDaemonFenced,
 }
 
 /// Faults that random scripts must find too. For the others, the exact moment matters too much.
-pub const FOUND_AT_RANDOM: [InjectedBug; 16] = [
+pub const FOUND_AT_RANDOM: [InjectedBug; 20] = [
+    InjectedBug::ChangedListIgnored,
+    InjectedBug::AnswersWithoutKill,
+    InjectedBug::KeyNotWrittenAgain,
+    InjectedBug::OldAnswerUsed,
     InjectedBug::LeaseForEver,
     InjectedBug::NoFencer,
     InjectedBug::LeaseEndsEarly,
@@ -173,7 +191,18 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 16] = [
 ];
 
 /// Each fault, a script or scenario that shows it, and the expected message.
-pub const PLANTED: [(InjectedBug, &str, &str); 60] = [
+pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
+    (InjectedBug::ChangedListIgnored, "scenario silent-leader-list-by-hand", "it is not so"),
+    (InjectedBug::AnswersWithoutKill, "scenario remote-fencing", "take writes under valid leases"),
+    (
+        InjectedBug::KeyNotWrittenAgain,
+        "scenario remote-fencing-daemon-wakes",
+        "take writes under valid leases",
+    ),
+    (InjectedBug::OldAnswerUsed, "scenario remote-fencing-daemon-wakes", "take writes under valid leases"),
+    (InjectedBug::HandoverUnannounced, "scenario remote-fencing-needless", "it is not so"),
+    (InjectedBug::RestartNotAwaited, "scenario remote-fencing-needless", "it is not so"),
+    (InjectedBug::SlowDaemonFenced, "scenario remote-fencing-needless", "it is not so"),
     (InjectedBug::PromoteWithoutLease, "wait 2s", "without the lease"),
     // F35: a signal stops the daemon.
     (InjectedBug::NoFencer, "stop-daemon n1\nwait 60s", "side by side"),

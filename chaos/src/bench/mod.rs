@@ -36,6 +36,9 @@ pub struct BenchArgs {
     /// The synchronous mode.
     #[arg(long, value_enum, default_value = "async")]
     commits: CommitMode,
+    /// Use the default settings of each program, not its fastest ones.
+    #[arg(long)]
+    defaults: bool,
     /// Only these [default: all]
     #[arg(long, value_enum, value_name = "CASE")]
     case: Vec<BenchCase>,
@@ -61,6 +64,8 @@ pub enum BenchCase {
     DaemonFrozen,
     /// The leader's daemon is killed and stays away.
     DaemonKilled,
+    /// The leader's daemon and its fencer are frozen. Only matriarch has a fencer.
+    DaemonAndFencerFrozen,
     /// The leader's daemon gets SIGTERM, and is started again.
     DaemonStopped,
     /// The store loses its quorum.
@@ -69,7 +74,7 @@ pub enum BenchCase {
 
 impl BenchCase {
     /// All cases, in the order in which they run.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Switchover,
         Self::PostmasterKilled,
         Self::HostKilled,
@@ -77,6 +82,7 @@ impl BenchCase {
         Self::PrimaryPartitioned,
         Self::DaemonFrozen,
         Self::DaemonKilled,
+        Self::DaemonAndFencerFrozen,
         Self::DaemonStopped,
         Self::StoreOutage,
     ];
@@ -92,6 +98,9 @@ impl BenchCase {
             Self::PrimaryPartitioned => (Fault::Partition(Partition::Isolate), FaultTarget::Leader, LONG_MS),
             Self::DaemonFrozen => (Fault::Freeze(NodeProcess::Daemon), FaultTarget::Leader, LONG_MS),
             Self::DaemonKilled => (Fault::Kill(NodeProcess::Daemon), FaultTarget::Leader, LONG_MS),
+            Self::DaemonAndFencerFrozen => {
+                (Fault::Freeze(NodeProcess::DaemonAndFencer), FaultTarget::Leader, LONG_MS)
+            }
             Self::StoreOutage => (Fault::Store(StoreFault::Quorum), FaultTarget::Store, LONG_MS),
         })
     }
@@ -107,6 +116,7 @@ impl BenchCase {
             Self::PrimaryPartitioned => "primary cut off from nodes and store, not from clients, for 30 s",
             Self::DaemonFrozen => "the leader's daemon frozen for 30 s",
             Self::DaemonKilled => "the leader's daemon killed, back after 30 s",
+            Self::DaemonAndFencerFrozen => "the leader's daemon and fencer frozen for 30 s",
             Self::DaemonStopped => "the leader's daemon stopped with SIGTERM, and started again",
             Self::StoreOutage => "the store without quorum for 30 s",
         }

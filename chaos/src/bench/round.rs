@@ -52,7 +52,10 @@ pub async fn play(
     hosts: HostKind,
     taken: &mut Measurements,
 ) -> anyhow::Result<()> {
-    let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts);
+    let mut spec = Spec::on(args.store, program, 3).with_haproxy().with_hosts(hosts).with_remote_fencing();
+    if args.defaults {
+        spec.dcs = json!({});
+    }
     spec.etcd = if args.store == StoreSpec::Etcd { 3 } else { 0 };
     let (mode, strict) = environment::modes(args.commits);
     let spec = spec.dcs(&json!({
@@ -69,7 +72,9 @@ pub async fn play(
     let bouncer = pgbouncer(program, cluster).await.context("PgBouncer")?;
     primary_requests(cluster, taken).await?;
     let cases = if args.case.is_empty() { &BenchCase::ALL } else { args.case.as_slice() };
-    for case in cases.iter().flat_map(|case| std::iter::repeat_n(case, args.times)) {
+    let applies =
+        |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
+    for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
         let felt =
             strike(*case, &field, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
         println!("  {}: {felt}", case.words());

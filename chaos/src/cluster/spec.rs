@@ -219,6 +219,12 @@ impl Spec {
         self
     }
 
+    /// Uses remote fencing, as nodes do by default.
+    #[must_use]
+    pub fn with_remote_fencing(self) -> Self {
+        self.local(&json!({"matriarch": null}))
+    }
+
     /// Adds HAProxy.
     #[must_use]
     pub fn with_haproxy(mut self) -> Self {
@@ -293,6 +299,10 @@ impl Spec {
             },
         });
         merge(&mut tree, &self.store(index, net, dir));
+        if self.nodes.get(usize::from(index)) == Some(&HaProgram::Matriarch) {
+            // Without remote fencing, tests can see what the lease does.
+            merge(&mut tree, &json!({"matriarch": {"remote_fencing": false}}));
+        }
         self.local.iter().for_each(|patch| merge(&mut tree, patch));
         tree
     }

@@ -54,6 +54,7 @@ mod quorum_votes;
 mod recorder;
 mod refused_members;
 mod rejoin;
+mod remote_fencing;
 mod removal_checks;
 mod replaced_data_dir;
 mod rest;

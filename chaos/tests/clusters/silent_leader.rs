@@ -77,3 +77,29 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
     }
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
 }
+
+/// F132: commits of this leader wait for no standby, and it cannot tell them. It must not go on until
+/// its lease ends, because they could replace it.
+#[tokio::test]
+async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
+    let cluster = start(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
+    let leader = cluster.roles().await.unwrap().0;
+    cluster.store.freeze().unwrap();
+    leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
+    leader.sql("select pg_reload_conf()").await.unwrap();
+    let changed = Moment::now();
+    cluster.wait_log(leader, "synchronous_standby_names was changed by hand", PATIENCE).await.unwrap();
+    let stopped = until(PATIENCE, "the end of the primary", async || {
+        Ok(leader
+            .cell("select pg_is_in_recovery()")
+            .await
+            .ok()
+            .is_none_or(|standby| standby == "t")
+            .then_some(()))
+    });
+    cluster.explain(stopped.await).unwrap();
+    let took = Moment::now().since(changed);
+    println!("it stopped after {took:?}");
+    assert!(took < cluster.ttl() / 2, "the lease decided: {took:?}\n{}", cluster.report());
+    cluster.store.thaw();
+}

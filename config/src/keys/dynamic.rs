@@ -73,7 +73,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "failure_timeout",
         ValueType::Seconds(0),
         "1",
-        "With synchronous replication: how long the leader's host must be silent before a standby replaces the leader without waiting for the end of its lease; 0 always waits.",
+        "How long the leader's daemon must be stopped, or with synchronous replication its host silent, before a standby replaces the leader without waiting for the end of its lease; 0 always waits.",
     ),
     dynamic("synchronous_mode", ValueType::BoolOr(&["quorum"]), "off", "Which commits wait for standbys."),
     dynamic(
@@ -361,6 +361,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
         ValueType::BoolOr(&["automatic", "required"]),
         "automatic",
         "Whether the kernel closes the port of Postgres at the end of the lease, even if the daemon and the fencer are frozen (automatic: if the service has CAP_NET_ADMIN), and whether leading needs it.",
+    ),
+    ConfigKey::new(
+        KeyScope::Local,
+        "matriarch.remote_fencing",
+        ValueType::Bool,
+        "on",
+        "If the daemon of the leader is stopped or gone, a standby asks the fencer there to kill Postgres, and does not wait for the end of the lease. The fencer listens on the UDP port of restapi.listen.",
     ),
     ConfigKey::new(
         KeyScope::Local,

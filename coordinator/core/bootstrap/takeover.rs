@@ -90,6 +90,7 @@ fn spares_the_server(step: &Step) -> bool {
         step,
         Step::Begin(_)
             | Step::Cancel
+            | Step::Fence(_)
             | Step::Follow(_)
             | Step::Slots(_)
             | Step::SetNames(_)

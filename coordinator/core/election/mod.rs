@@ -2,6 +2,7 @@
 
 pub(crate) mod candidates;
 pub(crate) mod checks;
+pub(crate) mod remote_fencing;
 pub(crate) mod restored_backup;
 pub(crate) mod silent_leader;
 

@@ -21,27 +21,30 @@ use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::task::Task;
-use crate::{failsafe, store_rollback, timeline};
+use crate::{failsafe, step_down, store_rollback, timeline};
 
 /// The smallest cluster in which a standby can ask another one about the leader.
 const MEMBERS: usize = 3;
 
-/// Returns the observation in which a silent leader counts as asked, without an answer. No decision
-/// then waits for its host.
+/// Returns the observation in which a leader counts as asked, without an answer, if its host is
+/// silent or its daemon does not act. No decision then waits for it.
 pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
     let timeout = seen.settings.failure_timeout;
-    let Some(silence) = seen.silence.as_ref().filter(|silence| silence.lasts(seen.now, timeout)) else {
+    let host = &seen.leader_host;
+    let silent = host.silence.as_ref().filter(|silence| silence.lasts(seen.now, timeout));
+    let absent = host.fencer.as_ref().map(|answer| &answer.leader);
+    let Some(leader) = silent.map(|silence| &silence.leader).or(absent) else {
         return Cow::Borrowed(seen);
     };
     let mut changed = seen.clone();
     let peer = Peer { asked: seen.now, answer: PeerReply::Nothing };
-    Arc::make_mut(&mut changed.peers).insert(silence.leader.clone(), peer);
+    Arc::make_mut(&mut changed.peers).insert(leader.clone(), peer);
     Cow::Owned(changed)
 }
 
 /// Returns when the leader has been silent for long enough. `None` if this node hears it.
 pub fn due(seen: &Observation, name: &NodeName) -> Option<Moment> {
-    let silence = seen.silence.as_ref().filter(|silence| silence.leader == *name)?;
+    let silence = seen.leader_host.silence.as_ref().filter(|silence| silence.leader == *name)?;
     let timeout = seen.settings.failure_timeout;
     (!timeout.is_zero()).then(|| silence.since + timeout)
 }
@@ -68,7 +71,7 @@ pub fn replace(seen: &Observation, memory: &Memory, name: &NodeName) -> Option<D
     }
     let mut memory = memory.clone();
     memory.lease.replaced_leader_at = Some(seen.now);
-    let remove = Step::RemoveLeader { leader: key.clone(), sync: sync.clone() };
+    let remove = Step::RemoveLeader { leader: key.clone(), sync: Some(sync.clone()) };
     let steps = [remove, timeline::acquire(seen, &memory)];
     Some(Decision::act(seen, memory, Reason::ReplaceLeader(name.clone()), steps))
 }
@@ -128,10 +131,24 @@ pub fn wake(seen: &Observation, name: &NodeName, decision: Decision) -> Decision
 const CUT_OFF: Duration = Duration::from_secs(2);
 
 /// True if standbys may replace this leader before its lease ends.
-fn is_replaceable(seen: &Observation) -> bool {
+pub fn is_replaceable(seen: &Observation) -> bool {
     let settings = &seen.settings;
     let waits = primary::mode(seen) != SynchronousMode::Off && !settings.failure_timeout.is_zero();
     waits && !settings.pause && seen.view().members.len() >= MEMBERS
+}
+
+/// How long a leader tries to remove all standbys from the sync record, after an operator has changed
+/// `synchronous_standby_names`.
+const UNCOVERED: Duration = Duration::from_millis(500);
+
+/// Stops a leader whose commits do not wait for the standbys of the sync record, if it cannot change
+/// that record. These standbys could replace it while it still confirms commits. Members that let it
+/// go on in failsafe mode do not replace it.
+pub fn stop_if_uncovered(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    let is_late = seen.now.since(memory.sync.uncovered_since?) >= UNCOVERED || !seen.store.answers();
+    let may_be_replaced = seen.store.restored.is_none() && !failsafe::goes_on(seen);
+    (is_late && may_be_replaced)
+        .then(|| step_down::give_up(seen, memory.clone(), Reason::StandbyNamesChanged))
 }
 
 /// Lets a leader without the store ask the other members. If none answers, one of them may lead.

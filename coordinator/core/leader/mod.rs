@@ -36,6 +36,9 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else {
         return Decision::wait(seen, memory, Reason::LeaseLost);
     };
+    if let Some(decision) = silent_leader::stop_if_uncovered(seen, &memory) {
+        return decision;
+    }
     if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
         return handover::go_on(seen, memory, revision, candidate.as_deref(), since);
     }

@@ -14,6 +14,9 @@ pub struct SyncMemory {
     pub replaced_record: Option<ReplacedSyncRecord>,
     /// The value of `synchronous_standby_names` that the server uses now.
     pub active_names: Option<ActiveNames>,
+    /// Since when commits wait for fewer standbys than the sync record says.
+    #[serde(default)]
+    pub uncovered_since: Option<Moment>,
     /// What the standbys must have received before this leader accepts clients.
     pub closed_server: Option<ClosedServer>,
     /// When a restart failed that would have let clients connect again.

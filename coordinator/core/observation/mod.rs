@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};
 pub use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, MemberPromise, OwnPromise};
-pub use silence::LeaderSilence;
+pub use silence::{FencerAnswer, LeaderHost, LeaderSilence};
 
 /// All data that a decision can use, besides the [`Memory`](crate::Memory).
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,9 +52,9 @@ pub struct Observation {
     pub jobs: JobsState,
     /// Answers of other members.
     pub peers: Arc<BTreeMap<NodeName, Peer>>,
-    /// Set while the host of the leader does not answer to this standby.
+    /// What this standby hears from the host of the leader.
     #[serde(default)]
-    pub silence: Option<LeaderSilence>,
+    pub leader_host: LeaderHost,
     /// Requests to this node.
     pub requests: OpenRequests,
 }

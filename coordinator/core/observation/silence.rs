@@ -1,10 +1,31 @@
-//! A leader whose host does not answer to this standby.
+//! A leader whose host does not answer to this standby, or whose daemon does not act.
 
 use core::time::Duration;
 
 use config::NodeName;
-use dcs::{ClusterView, Epoch, Moment};
+use dcs::{ClusterView, Epoch, Moment, Revision};
 use serde::{Deserialize, Serialize};
+
+/// What a standby hears from the host of the leader.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaderHost {
+    /// Set while the host does not answer.
+    pub silence: Option<LeaderSilence>,
+    /// Set while its fencer answers that the daemon does not act.
+    pub fencer: Option<FencerAnswer>,
+}
+
+/// The signed answer of a leader's fencer: its daemon has been stopped or gone for too long.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FencerAnswer {
+    /// The leader, or the last one if there is none now.
+    pub leader: NodeName,
+    /// The epoch of this leader.
+    pub epoch: Epoch,
+    /// Set if no process of Postgres is left. None will take writes while the leader key has this
+    /// revision.
+    pub fenced: Option<Revision>,
+}
 
 /// A leader whose host accepts no new connection from this standby, neither to its REST API nor to
 /// its Postgres. A slow answer ends the silence, because a slow leader is not a dead one.

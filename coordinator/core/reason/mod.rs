@@ -155,12 +155,21 @@ pub enum Reason {
     WriteOn,
     /// Postgres ended before its promotion was complete.
     StandbyEnded,
+    /// An operator changed `synchronous_standby_names`, and the leader cannot tell the standbys
+    /// through the store. They could replace it while it confirms commits, so it stops.
+    StandbyNamesChanged,
     // electing
     /// The host of the leader does not answer. This node asks the others if they hear it.
     LeaderSilent(NodeName),
     /// The host of the leader does not answer, and no commit can be confirmed there any more. This
     /// node takes over before the lease ends.
     ReplaceLeader(NodeName),
+    /// The fencer of the leader says that its daemon is stopped or gone. This node asks it to kill
+    /// Postgres.
+    LeaderDaemonAbsent(NodeName),
+    /// The fencer of the leader has killed Postgres. This node deletes the leader key before the lease
+    /// ends.
+    LeaderFenced(NodeName),
     /// There is no leader, and this node is the best candidate.
     BestCandidate,
     /// There is no leader, and an operator chose this node.

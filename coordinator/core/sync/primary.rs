@@ -208,11 +208,7 @@ fn situation(
     record: &Versioned<SyncState>,
 ) -> SyncSituation<String> {
     let any = mode(seen) == SynchronousMode::Quorum;
-    let spelled = |name: &String| spelled(view, name.as_str());
-    let wait = match standby_names::read(&in_force.text) {
-        RequiredAcks::For { names, count } => RequiredAcks::of(names.iter().map(spelled).collect(), count),
-        other => other,
-    };
+    let wait = awaited(view, &in_force.text);
     let present = match &wait {
         RequiredAcks::For { names, .. } => names.clone(),
         _ => BTreeSet::new(),
@@ -230,10 +226,7 @@ fn situation(
     let chosen = |(place, able): &(usize, EligibleStandby)| *place < count || (any && !able.never_leads());
     let wanted = able.into_iter().enumerate().filter(chosen).map(|(_, able)| able.name).collect();
     SyncSituation {
-        voters: SyncVoters {
-            quorum: usize::try_from(record.value.quorum).unwrap_or(usize::MAX),
-            names: record.value.standbys.iter().map(spelled).collect(),
-        },
+        voters: voters(view, &record.value),
         wait,
         settled: in_force.barrier.is_some(),
         confirmed,
@@ -243,6 +236,31 @@ fn situation(
         any,
         strict: seen.settings.synchronous_mode_strict,
     }
+}
+
+/// Returns the standbys that commits wait for under this `synchronous_standby_names`.
+fn awaited(view: &ClusterView, text: &str) -> RequiredAcks<String> {
+    match standby_names::read(text) {
+        RequiredAcks::For { names, count } => {
+            RequiredAcks::of(names.iter().map(|name| spelled(view, name)).collect(), count)
+        }
+        other => other,
+    }
+}
+
+fn voters(view: &ClusterView, record: &SyncState) -> SyncVoters<String> {
+    let names = record.standbys.iter().map(|name| spelled(view, name)).collect();
+    SyncVoters { quorum: usize::try_from(record.quorum).unwrap_or(usize::MAX), names }
+}
+
+/// True if this leader confirms commits without the standbys that its sync record names. An operator
+/// has changed `synchronous_standby_names` then (F132).
+pub fn is_uncovered(seen: &Observation) -> bool {
+    let (view, running) = (seen.view(), seen.postgres.running.as_ref().filter(|_| seen.is_primary()));
+    let both = mine(seen, &view).zip(running);
+    both.is_some_and(|(record, running)| {
+        !voters(&view, &record.value).covers(&awaited(&view, &running.standby_names))
+    })
 }
 
 /// Returns the name as its member spells it. Patroni and Postgres compare names without regard to

@@ -27,7 +27,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let mut usable = !problems.any_error();
     // Check this machine too, even if the configuration has other errors.
     if let Some(node) = node {
-        println!("{}", failover_time(&node));
+        println!("{}\n{}", failover_time(&node), fencing_time(&node));
         for (key, address) in settings::ports_in_use(&node) {
             println!("{key}: {address} is in use now: that is well if this node is running");
         }
@@ -44,7 +44,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
 
 /// Says how long a new cluster with this configuration takes no writes if the leader's host dies.
 fn failover_time(node: &NodeConfig) -> String {
-    let document = ClusterConfig::default_document(node.bootstrap.dcs.as_ref());
+    let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
     let (ttl, silence) = (cluster.ttl.as_secs(), cluster.failure_timeout);
     let why = match cluster.synchronous_mode {
@@ -62,6 +62,23 @@ fn failover_time(node: &NodeConfig) -> String {
     )
 }
 
+/// Says when a standby takes over in a new cluster if the leader's daemon freezes.
+fn fencing_time(node: &NodeConfig) -> String {
+    let (cluster, _) = ClusterConfig::from_document(&node.first_document());
+    let ttl = cluster.ttl.as_secs();
+    let when = match cluster.failure_timeout.as_secs_f64() {
+        _ if !node.matriarch.remote_fencing => {
+            format!("{ttl} s (ttl), because matriarch.remote_fencing is off")
+        }
+        0.0 => format!("{ttl} s (ttl), because failure_timeout is 0"),
+        seconds => format!(
+            "{} s, if it reaches the UDP port of restapi.connect_address; otherwise after about {ttl} s",
+            seconds + 0.5
+        ),
+    };
+    format!("if the leader's daemon freezes, a standby takes over after about {when}")
+}
+
 /// Checks that depend on this machine: files, programs, data.
 async fn here(node: NodeConfig) -> Vec<String> {
     let mut found = Vec::new();
@@ -73,7 +90,7 @@ async fn here(node: NodeConfig) -> Vec<String> {
     // A missing program was already reported.
     let installed = parameters::of_programs(&paths).await.unwrap_or_default();
     found.extend(parameters::version_mismatch(&paths, installed));
-    let document = ClusterConfig::default_document(node.bootstrap.dcs.as_ref());
+    let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
     let settings = Settings::new(Arc::new(node), Arc::new(cluster), installed);
     let own = &settings.postgres;
@@ -181,6 +198,19 @@ mod tests {
         );
         assert!(told("{synchronous_mode: quorum}").contains("after about 2 s; with two members"));
         assert!(told("{synchronous_mode: on, failure_timeout: 0}").ends_with("because failure_timeout is 0"));
+    }
+
+    #[test]
+    fn the_time_of_remote_fencing_is_told_with_its_condition() {
+        let told = |more: &str| {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("n1.yml");
+            std::fs::write(&file, format!("{GOOD}{more}\n")).unwrap();
+            fencing_time(&config::examine(Some(&file), std::iter::empty()).1.unwrap())
+        };
+        assert!(told("").contains("after about 1.5 s, if it reaches the UDP port"), "{}", told(""));
+        assert!(told("matriarch: {remote_fencing: off}").ends_with("matriarch.remote_fencing is off"));
+        assert!(told("bootstrap: {dcs: {failure_timeout: 0}}").ends_with("because failure_timeout is 0"));
     }
 
     /// All kinds of errors are reported together.

@@ -215,6 +215,7 @@ async fn authorise(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         context.lease.flags.cover(postmaster);
     }
     context.lease.flags.arm_confirmed(&context.settings.paths).await?;
+    context.lease.revoke_fencer_answers().await?;
     ensure!(context.lease.leads_in(epoch), "the lease was lost before the fencer was armed");
     Ok(())
 }

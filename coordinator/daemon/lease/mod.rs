@@ -60,6 +60,8 @@ enum LeaseCommand {
     /// Reserves another timeline in the same epoch.
     Claim(TimelineClaim, oneshot::Sender<Result<bool, StoreError>>),
     Adopt(oneshot::Sender<Result<bool, AdoptError>>),
+    /// Writes the leader key again, under a new session.
+    Rewrite(oneshot::Sender<Result<bool, AdoptError>>),
     Prove(oneshot::Sender<Result<Epoch, RenewError>>),
     Release(Option<StatusRecord>, oneshot::Sender<Result<bool, StoreError>>),
     Ttl(Duration),
@@ -178,6 +180,24 @@ impl LeaseHandle {
     /// Fails if the store does not answer, or if the fencer does not confirm the new deadline.
     pub async fn adopt(&self) -> anyhow::Result<bool> {
         self.ask(LeaseCommand::Adopt).await?.context("taking the leader key back")
+    }
+
+    /// Writes the leader key again if a standby may have the fencer's answer that Postgres has ended.
+    /// That standby deletes only the key of the old revision, so only one of both writes succeeds.
+    /// Call it after the fencer has confirmed that it is armed.
+    ///
+    /// # Errors
+    /// Fails if the key is gone, or if the store does not answer. The lease is lost then.
+    pub async fn revoke_fencer_answers(&self) -> anyhow::Result<()> {
+        let held = self.state.borrow().held;
+        if held.is_some_and(|held| self.flags.fence.may_have_answered(held.revision)) {
+            let written = self.ask(LeaseCommand::Rewrite).await?.context("writing the leader key again")?;
+            anyhow::ensure!(
+                written,
+                "a standby has deleted the leader key, because the fencer killed Postgres"
+            );
+        }
+        Ok(())
     }
 
     /// Proves with a transaction in the store that this node holds the lease now.

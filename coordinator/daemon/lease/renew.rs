@@ -253,6 +253,14 @@ impl Renewer {
                 let outcome = self.adopt().await;
                 let _ = answer.send(outcome);
             }
+            LeaseCommand::Rewrite(answer) => {
+                self.publish.send_modify(|state| state.session = None);
+                let outcome = self.adopt().await;
+                if !matches!(outcome, Ok(true)) {
+                    self.lost("the leader key could not be written again", LostKeyState::Taken);
+                }
+                let _ = answer.send(outcome);
+            }
             LeaseCommand::Prove(answer) => {
                 let outcome = self.prove().await;
                 let _ = answer.send(outcome);

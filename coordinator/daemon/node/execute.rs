@@ -125,14 +125,16 @@ impl Node {
                 self.wakeup.at = Moment::now();
             }
             Step::RemoveLeader { leader, sync } => {
-                if !self.store.dcs.remove_leader(leader, sync).await? {
+                if !self.store.dcs.remove_leader(leader, sync.as_ref()).await? {
                     bail!("the leader key or the sync record has changed: looking again");
                 }
-                tracing::warn!(
-                    "deleted the leader key of {}: its host does not answer, and enough standbys are here to go on",
-                    leader.name
-                );
+                let why = match sync {
+                    Some(_) => "its host does not answer, and enough standbys are here to go on",
+                    None => "its daemon does not act, and its fencer has killed Postgres",
+                };
+                tracing::warn!("deleted the leader key of {}: {why}", leader.name);
             }
+            Step::Fence(_) => self.leader_contact.fencer.fence(),
             Step::ClaimTimeline(claim) => {
                 if !self.lease.claim(*claim).await? {
                     bail!("another node leads, or has claimed a timeline since: looking again");
@@ -389,9 +391,7 @@ impl Node {
             self.store.watched.borrow().view.as_ref().and_then(|view| Some(view.config.as_ref()?.revision));
         // The last document may have been deleted before a cycle read it.
         let last = self.store.watched.borrow().config.clone().or_else(|| self.config.document.clone());
-        let document = last.unwrap_or_else(|| {
-            config::ClusterConfig::default_document(self.config.settings.node.bootstrap.dcs.as_ref())
-        });
+        let document = last.unwrap_or_else(|| self.config.settings.node.first_document());
         // If another node has written a configuration first, that one stays.
         self.store.dcs.write_config(&document, revision).await?;
         Ok(())

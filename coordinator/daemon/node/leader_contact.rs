@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
 use coordinator::LeaderSilence;
-use dcs::{ClusterView, Epoch, Lsn, Moment};
+use dcs::{ClusterView, Epoch, Lsn, Moment, spoken};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::node::Node;
+use crate::node::leader_fencer::LeaderFencer;
 use crate::os::url::rest_address;
 use crate::postgres::status_query::ServerStatus;
 
@@ -22,6 +23,36 @@ use crate::postgres::status_query::ServerStatus;
 const ATTEMPTS: u32 = 4;
 /// Unanswered attempts that are remembered. Only the first one counts.
 const REMEMBERED: usize = 16;
+
+/// How long a silence that has ended makes the timeout longer.
+const MEASURED: Duration = Duration::from_secs(3600);
+/// The timeout grows to at most this many times `failure_timeout`. A longer silence is an outage,
+/// and says nothing about the network.
+const LONGEST: u32 = 4;
+
+/// The longest silence of the last hour after which the leader answered again.
+#[derive(Debug, Default)]
+struct MeasuredSilence {
+    length: Duration,
+    ended: Moment,
+}
+
+impl MeasuredSilence {
+    /// Notes a silence that has ended. Returns true if the timeout is now much longer.
+    fn note(&mut self, length: Duration, now: Moment, failure_timeout: Duration) -> bool {
+        let before = self.timeout(now, failure_timeout);
+        if length * 2 >= before && length < failure_timeout * LONGEST {
+            *self = Self { length, ended: now };
+        }
+        self.timeout(now, failure_timeout) > before + failure_timeout / ATTEMPTS
+    }
+
+    /// Returns the timeout in force: twice the measured silence, and at least `failure_timeout`.
+    fn timeout(&self, now: Moment, failure_timeout: Duration) -> Duration {
+        let length = if now.since(self.ended) < MEASURED { self.length } else { Duration::ZERO };
+        (length * 2).clamp(failure_timeout, failure_timeout * LONGEST)
+    }
+}
 
 /// A host and a port.
 type HostAndPort = (String, u16);
@@ -38,13 +69,16 @@ struct ContactTarget {
 /// The connection attempts to the leader, and their result.
 pub struct LeaderContact {
     target: watch::Sender<Option<ContactTarget>>,
-    /// When the first attempt began that got no connection.
+    /// When the first attempt began that got no connection, plus the time by which the timeout has
+    /// grown.
     silent_since: watch::Receiver<Option<Moment>>,
     /// The WAL position after the silence began, and when it last advanced.
     received: Option<(Moment, Lsn)>,
     silence: Option<LeaderSilence>,
     /// This node leads, and reaches neither the store nor a majority of the members.
     pub cut_off: bool,
+    /// The questions to the fencer on the leader's host.
+    pub fencer: LeaderFencer,
 }
 
 impl LeaderContact {
@@ -52,13 +86,18 @@ impl LeaderContact {
     pub fn new() -> (Self, impl Future<Output = ()> + Send + use<>) {
         let (target, wanted) = watch::channel(None);
         let (publish, silent_since) = watch::channel(None);
-        (Self { target, silent_since, received: None, silence: None, cut_off: false }, run(wanted, publish))
+        let (fencer, questions) = LeaderFencer::new();
+        let contact = Self { target, silent_since, received: None, silence: None, cut_off: false, fencer };
+        (contact, async {
+            tokio::join!(run(wanted, publish), questions);
+        })
     }
 
-    /// Returns when the leader has become silent, or can be reached again.
+    /// Returns when the leader has become silent or can be reached again, or its fencer has news.
     pub async fn changed(&mut self) {
-        if self.silent_since.changed().await.is_err() {
-            std::future::pending::<()>().await;
+        tokio::select! {
+            Ok(()) = self.silent_since.changed() => {}
+            () = self.fencer.changed() => {}
         }
     }
 
@@ -144,13 +183,26 @@ async fn watch_leader(target: &ContactTarget, silent_since: &watch::Sender<Optio
     let pause = target.failure_timeout / ATTEMPTS;
     let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
-    let mut last = Moment::now();
+    let (mut last, mut measured) = (Moment::now(), MeasuredSilence::default());
     let mut ticks = interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
             Some(Ok((began, reached))) = attempts.join_next() => if reached {
+                let now = Moment::now();
+                // If this process stood still, the time says nothing about the network.
+                let first = unanswered.front().filter(|_| now.since(last) <= pause * 2);
+                let length = first.map(|first| now.since(*first)).unwrap_or_default();
+                if measured.note(length, now, target.failure_timeout) {
+                    tracing::warn!(
+                        "failure_timeout is too short for this network: {} was silent for {} and then answered; for one hour \
+                         this node waits {}",
+                        target.leader,
+                        spoken(&length),
+                        spoken(&measured.timeout(now, target.failure_timeout))
+                    );
+                }
                 unanswered.retain(|at| *at > began);
             },
             _ = ticks.tick() => {
@@ -168,7 +220,8 @@ async fn watch_leader(target: &ContactTarget, silent_since: &watch::Sender<Optio
                 attempts.spawn(async move { (now, is_reached(&target).await) });
             }
         }
-        let first = unanswered.front().copied();
+        let longer = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
+        let first = unanswered.front().map(|first| *first + longer);
         let since = first.filter(|first| Moment::now().since(*first) >= target.failure_timeout / 2);
         silent_since.send_if_modified(|known| std::mem::replace(known, since) != since);
     }
@@ -219,6 +272,22 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(400);
+
+    #[test]
+    fn the_timeout_follows_the_silences_that_ended() {
+        let (second, now) = (Duration::from_secs(1), Moment::default() + MEASURED * 2);
+        let mut measured = MeasuredSilence::default();
+        assert!(!measured.note(second / 4, now, second));
+        assert!(!measured.note(second * 30, now, second), "an outage");
+        assert_eq!(measured.timeout(now, second), second);
+        assert!(measured.note(second * 3 / 4, now, second));
+        assert!(!measured.note(second * 3 / 4, now, second), "it is logged once");
+        assert!(!measured.note(second / 100, now, second));
+        assert_eq!(measured.timeout(now, second), second * 3 / 2);
+        assert!(measured.note(second * 3, now, second));
+        assert_eq!(measured.timeout(now, second), second * LONGEST);
+        assert_eq!(measured.timeout(now + MEASURED, second), second);
+    }
 
     /// A listener that never accepts stands for a frozen or busy process: its kernel answers.
     #[tokio::test]

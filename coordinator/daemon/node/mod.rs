@@ -7,6 +7,7 @@ pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
 pub(crate) mod leader_contact;
+pub(crate) mod leader_fencer;
 pub(crate) mod local_postgres;
 pub(crate) mod observe;
 pub(crate) mod peers;
@@ -204,6 +205,7 @@ impl Node {
         self.look_for_pending().await;
         self.due_restart();
         let observation = self.observe().await;
+        self.let_fencer_answer(&observation);
         self.leader_contact.cut_off = is_cut_off(&observation).unwrap_or(self.leader_contact.cut_off);
         let decision = decide(&observation, self.decisions.memory.clone());
         self.jobs.outcome = None;

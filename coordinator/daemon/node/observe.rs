@@ -2,8 +2,9 @@
 
 use config::{SynchronousMode, VersionFeature};
 use coordinator::{
-    ControlState, DataDirState, DiskState, Job, JobsState, Observation, OpenRequests, ProcessState,
-    ReplicationSlot, RunningPostgres, Standby, StoreState, Task, Timelines, Unfinished, Upstream, WalSender,
+    ControlState, DataDirState, DiskState, Job, JobsState, LeaderHost, Observation, OpenRequests,
+    ProcessState, ReplicationSlot, RunningPostgres, Standby, StoreState, Task, Timelines, Unfinished,
+    Upstream, WalSender,
 };
 use dcs::{Lsn, Moment, Timeline};
 
@@ -52,7 +53,8 @@ impl Node {
             let (due, _) = api::wall_clock::schedule(at).ok()?;
             Some(due.as_second() - api::wall_clock::now().as_second())
         });
-        let silence = self.leader_silence(seen.view.as_deref());
+        let view = seen.view.as_deref();
+        let leader_host = LeaderHost { silence: self.leader_silence(view), fencer: self.ask_fencer(view) };
         Observation {
             now: Moment::now(),
             me: self.myself(),
@@ -80,7 +82,7 @@ impl Node {
             takeover: self.postgres.takeover.state(),
             jobs: JobsState { running: self.job(), ended: self.jobs.outcome.clone() },
             peers: self.peers.answers(),
-            silence,
+            leader_host,
             requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),

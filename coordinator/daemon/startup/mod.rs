@@ -408,9 +408,7 @@ fn cluster_settings(
     cached: Option<&serde_json::Value>,
 ) -> (ClusterConfig, Vec<config::Problem>) {
     let stored = view.config.as_ref().map(|config| config.value.clone()).filter(serde_json::Value::is_object);
-    let document = stored
-        .or_else(|| cached.cloned())
-        .unwrap_or_else(|| ClusterConfig::default_document(node.bootstrap.dcs.as_ref()));
+    let document = stored.or_else(|| cached.cloned()).unwrap_or_else(|| node.first_document());
     let (cluster, mut problems) = match cached {
         Some(kept) => ClusterConfig::from_document_since(&document, kept),
         None => ClusterConfig::from_document(&document),

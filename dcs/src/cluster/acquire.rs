@@ -58,8 +58,8 @@ impl Dcs {
         Box::pin(self.acquire_by(&txn, me, session, sent)).await
     }
 
-    /// Deletes the leader key of another node before its lease ends, and writes the sync record
-    /// again. The old leader can then no longer change that record. Guard: both records are exactly
+    /// Deletes the leader key of another node before its lease ends, and writes `sync` again if it
+    /// is given. The old leader can then no longer change that record. Guard: the records are exactly
     /// those that we saw. Returns `false` otherwise.
     ///
     /// # Errors
@@ -67,22 +67,22 @@ impl Dcs {
     pub async fn remove_leader(
         &self,
         leader: &Leader,
-        sync: &Versioned<SyncState>,
+        sync: Option<&Versioned<SyncState>>,
     ) -> Result<bool, StoreError> {
         let (key, record) = (self.path(&RecordKey::Leader), self.path(&RecordKey::Sync));
-        let txn = Txn {
+        let mut txn = Txn {
             when: vec![
                 Condition::Value(key.clone(), leader.name.to_string()),
                 Condition::Created(key.clone(), leader.epoch.0),
                 Condition::Modified(key.clone(), leader.revision.0),
-                Condition::Modified(record.clone(), sync.revision.0),
             ],
-            then: vec![
-                Write::Delete(key),
-                Write::Put { key: record, value: json::sync_text(&sync.value), lease: 0 },
-            ],
+            then: vec![Write::Delete(key)],
             read: None,
         };
+        if let Some(sync) = sync {
+            txn.when.push(Condition::Modified(record.clone(), sync.revision.0));
+            txn.then.push(Write::Put { key: record, value: json::sync_text(&sync.value), lease: 0 });
+        }
         Ok(self.commit(&txn).await?.held)
     }
 

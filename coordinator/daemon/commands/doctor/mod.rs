@@ -91,7 +91,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     let (view, store) = cluster::store(&node).await;
     let document = view.as_ref().and_then(|view| view.config.as_ref().map(|config| config.value.clone()));
     let document = document.or_else(|| source::cached_document(&paths));
-    let document = document.unwrap_or_else(|| ClusterConfig::default_document(node.bootstrap.dcs.as_ref()));
+    let document = document.unwrap_or_else(|| node.first_document());
     let (cluster, _) = ClusterConfig::from_document(&document);
     let (version, postgres) = match parameters::of_programs(&paths).await {
         Ok(version) => (version, postgres(&paths, version).await),

@@ -3,6 +3,7 @@
 //! Before Postgres may accept writes, [`FencerClient::confirm`] must succeed.
 
 pub mod firewall;
+pub mod remote;
 pub mod rest_port;
 pub mod supervisor;
 pub mod watchdog;
@@ -56,6 +57,7 @@ struct FencerClientState {
     rest_port: Option<OwnedFd>,
     watch: Option<watchdog::WantedWatchdog>,
     firewall: Option<firewall::WantedFirewall>,
+    remote: remote::GivenTerms,
     /// The last time that the settings of the firewall were sent.
     tested: Moment,
     /// The last time that a required watchdog could not be used, and the reason.
@@ -277,6 +279,7 @@ impl FencerClient {
     fn disconnect(&self) {
         let mut state = self.state();
         (state.link, state.told, state.bounded) = (None, false, 0);
+        state.remote.lose_fencer();
         self.reports.send_replace(None);
     }
 
@@ -288,7 +291,7 @@ impl FencerClient {
 impl FencerClientState {
     /// Sends the current order.
     fn order(&mut self) {
-        self.told = self.link.is_some();
+        (self.told, self.remote.current) = (self.link.is_some(), None);
         match self.wanted.clone() {
             Some(home) => self.send(&self.arming(&home), true),
             None => self.send(&FencerCommand::Disarm { number: self.number }, false),

@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tokio::net::UnixDatagram;
 use tokio::sync::{oneshot, watch};
 
-use crate::lease::fencer::{FencerClient, FencerLaunch};
+use crate::lease::fencer::{FencerClient, FencerLaunch, remote};
 use crate::lease::{LeaseFlags, LeaseState, chain};
 use crate::os::program::Program;
 use crate::os::program::pidfd::Pidfd;
@@ -216,6 +216,7 @@ async fn listen(
         heard = Moment::now();
         fence.note(last.watch, report.watch);
         fence.note_firewall(last.firewall, report.firewall);
+        remote::log_changes(last.remote, report.remote);
         if report.kills > last.kills {
             tracing::error!("{}", shot(&report));
         }
@@ -254,9 +255,9 @@ fn complain(state: &watch::Sender<LeaseState>, why: Option<String>) {
 
 fn greet(report: &FencerReport) {
     let lacks = [
-        (report.locked, "memory that stays (LimitMEMLOCK, or CAP_IPC_LOCK)"),
-        (report.realtime, "real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)"),
-        (report.spared, "safety from the kernel when memory runs out (CAP_SYS_RESOURCE)"),
+        (report.granted.locked, "memory that stays (LimitMEMLOCK, or CAP_IPC_LOCK)"),
+        (report.granted.realtime, "real-time priority (LimitRTPRIO=40, or CAP_SYS_NICE)"),
+        (report.granted.spared, "safety from the kernel when memory runs out (CAP_SYS_RESOURCE)"),
     ];
     let lacks: Vec<_> = lacks.iter().filter(|(has, _)| !has).map(|(_, what)| *what).collect();
     let lacks = match lacks.is_empty() {
@@ -289,8 +290,8 @@ async fn is_news(post: &FencerLaunch, fired: &LastKill) -> bool {
 fn told(fired: &LastKill) -> String {
     let at = i64::try_from(fired.at).ok().and_then(|at| jiff::Timestamp::from_second(at).ok());
     format!(
-        "the fencer killed every process of the instance at the hard deadline of the lease, since Postgres might still \
-         have taken writes ({}; {} ms after the deadline none was left)",
+        "the fencer killed every process of the instance, at the hard deadline of the lease or for a standby that takes \
+         over ({}; {} ms after the deadline none was left)",
         at.map(api::wall_clock::comma).unwrap_or_default(),
         fired.gone_us / 1000
     )
@@ -299,8 +300,8 @@ fn told(fired: &LastKill) -> String {
 fn shot(report: &FencerReport) -> String {
     let millis = |nanos: u64| Duration::from_nanos(nanos).as_secs_f64() * 1e3;
     format!(
-        "the fencer killed the instance: the leader lease had run out and Postgres might still have taken writes. Every \
-         process had its signal {:.1} ms after the deadline, and none was left after {:.1} ms",
+        "the fencer killed the instance: the leader lease had run out, or this daemon was stopped and a standby takes over. \
+         Every process had its signal {:.1} ms after the deadline, and none was left after {:.1} ms",
         millis(report.signalled),
         millis(report.gone)
     )
