@@ -9,7 +9,7 @@ use dcs::Moment;
 
 use super::World;
 use super::injected::InjectedBug;
-use super::remote_fencing::Answering;
+use super::remote_fencing::SimRemotePort;
 
 /// How long the daemon may run without a fencer.
 const UNGUARDED: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub struct SimFencer {
     /// True in pause: then it kills nothing, also after the daemon has ended.
     pub paused: bool,
     /// What it answers to standbys.
-    pub answering: Answering,
+    pub answering: SimRemotePort,
 }
 
 impl World {

@@ -19,7 +19,7 @@ use super::clock::SimClock;
 use super::failsafe::SimFailsafeRequest;
 use super::fencer::SimFencer;
 use super::lease_thread::RenewalInFlight;
-use super::remote_fencing::Asking;
+use super::remote_fencing::SimLeaderFencer;
 use super::server::{SimDataDir, SimServer};
 use super::suspended::SuspendedParts;
 
@@ -109,7 +109,7 @@ pub struct SimDaemon {
     /// Set while the host of the leader does not answer.
     pub silence: Option<LeaderSilence>,
     /// The answers of the leader's fencer.
-    pub asking: Asking,
+    pub asking: SimLeaderFencer,
     pub leaves: BTreeMap<NodeName, FailsafeAnswer>,
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The record `failsafe` that it wrote last, and the revision of that write. Older views do not

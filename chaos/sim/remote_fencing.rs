@@ -17,14 +17,14 @@ const RESTART: Duration = Duration::from_secs(2);
 
 /// What a fencer may answer to standbys.
 #[derive(Debug, Clone, Default)]
-pub struct Answering {
+pub struct SimRemotePort {
     /// The leader key, and how long the daemon may be absent.
     terms: Option<(Epoch, Revision, Option<Duration>)>,
     absent_since: Option<Moment>,
     is_fenced: bool,
 }
 
-impl Answering {
+impl SimRemotePort {
     /// Ends the answers, because a new daemon has connected or the daemon starts a server.
     pub fn end(&mut self) {
         *self = Self::default();
@@ -33,7 +33,7 @@ impl Answering {
 
 /// What a daemon knows about remote fencing.
 #[derive(Debug, Clone, Default)]
-pub struct Asking {
+pub struct SimLeaderFencer {
     /// The last answer of the leader's fencer.
     pub answer: Option<FencerAnswer>,
     /// Answers on their way, with the time of their arrival.
@@ -44,7 +44,7 @@ pub struct Asking {
     answered: Option<Revision>,
 }
 
-impl Asking {
+impl SimLeaderFencer {
     /// Notes that the fencer was replaced. Its answers are not known.
     pub fn lose_fencer(&mut self) {
         self.answered = self.given;
@@ -74,7 +74,7 @@ impl World {
         let (Some(fencer), Some(daemon)) = (&mut node.fencer, &mut node.daemon) else { return };
         daemon.asking.given = terms.map(|(_, revision, _)| revision).or(daemon.asking.given);
         if fencer.stopped.is_none() {
-            fencer.answering = Answering { terms, ..Answering::default() };
+            fencer.answering = SimRemotePort { terms, ..SimRemotePort::default() };
         }
     }
 

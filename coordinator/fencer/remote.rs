@@ -20,11 +20,11 @@ const PACKETS: u32 = 50;
 const STAYS: Duration = Duration::from_secs(3);
 
 /// A request and its sender.
-pub type Received = (FencerRequest, SocketAddr);
+pub type ReceivedRequest = (FencerRequest, SocketAddr);
 
 /// Why the daemon does not act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Absence {
+enum DaemonAbsence {
     /// A signal or a debugger has stopped it, after this number of context switches.
     Stopped(u64),
     /// It has closed the connection.
@@ -35,7 +35,7 @@ enum Absence {
 #[derive(Default)]
 pub struct RemotePort {
     open: Option<(UdpSocket, RemoteTerms)>,
-    absent: Option<(Absence, Moment)>,
+    absent: Option<(DaemonAbsence, Moment)>,
     /// Set after a kill: until when the standbys are told.
     fenced_until: Option<Moment>,
     /// The end of the current window, and the packets that were read in it.
@@ -67,7 +67,7 @@ impl RemotePort {
 
     /// Notes that the daemon has ended.
     pub fn lost_daemon(&mut self, now: Moment) {
-        self.absent = Some((Absence::Ended, now));
+        self.absent = Some((DaemonAbsence::Ended, now));
     }
 
     /// Notes that a new daemon is starting. It has time until the deadline.
@@ -106,7 +106,7 @@ impl RemotePort {
 
     /// Reads one packet. Returns it if it is a signed request about the current epoch. Other
     /// requests are refused.
-    pub fn receive(&mut self, now: Moment) -> Option<Received> {
+    pub fn receive(&mut self, now: Moment) -> Option<ReceivedRequest> {
         self.window =
             if now < self.window.0 { (self.window.0, self.window.1 + 1) } else { (now + WINDOW, 1) };
         let (socket, terms) = self.open.as_ref()?;
@@ -130,12 +130,12 @@ impl RemotePort {
     }
 
     /// Returns true if the request asks for the kill, and the daemon has been absent for long enough.
-    pub fn may_kill(&mut self, (request, _): &Received, now: Moment) -> bool {
+    pub fn may_kill(&mut self, (request, _): &ReceivedRequest, now: Moment) -> bool {
         request.kill.is_some_and(|since| self.verdict(now) == Some(FencerVerdict::DaemonAbsent(since)))
     }
 
     /// Answers a request with the present state. If the answer is lost, the standby asks again.
-    pub fn answer(&mut self, (request, sender): &Received, now: Moment) {
+    pub fn answer(&mut self, (request, sender): &ReceivedRequest, now: Moment) {
         if let (Some(verdict), Some((socket, terms))) = (self.verdict(now), &self.open) {
             let _ = socket.send_to(&request.answer(verdict, &terms.key), sender);
         }
@@ -146,16 +146,16 @@ impl RemotePort {
         if self.fenced_until.is_some() {
             return Some(FencerVerdict::Fenced(terms.revision));
         }
-        if !matches!(self.absent, Some((Absence::Ended, _))) {
+        if !matches!(self.absent, Some((DaemonAbsence::Ended, _))) {
             // If the number has changed, the daemon has run in between. It is only slow.
             let same =
                 |absence| self.absent.filter(|(before, _)| *before == absence).unwrap_or((absence, now));
-            self.absent = stopped(terms.daemon).map(Absence::Stopped).map(same);
+            self.absent = stopped(terms.daemon).map(DaemonAbsence::Stopped).map(same);
         }
         let (Some((absence, since)), Some(patience)) = (self.absent, terms.patience) else {
             return Some(FencerVerdict::DaemonPresent);
         };
-        let due = since + patience + if absence == Absence::Ended { RESTART } else { Duration::ZERO };
+        let due = since + patience + if absence == DaemonAbsence::Ended { RESTART } else { Duration::ZERO };
         Some(if now < due {
             FencerVerdict::DaemonAwaited(now.until(due))
         } else {

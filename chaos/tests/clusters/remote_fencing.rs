@@ -146,6 +146,19 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
     leader.kill_coordinator();
     leader.start().unwrap();
     keeps_postgres("a crash and a restart").await;
+
+    // A short lease is replaced by a longer one for a handover.
+    let long = leader_key(&cluster).await;
+    cluster.patch_config(&json!({"ttl": 6})).await.unwrap();
+    let moved = until(LONG, "the short lease", async || {
+        Ok(Some(leader_key(&cluster).await).filter(|key| *key != long))
+    });
+    let short = cluster.explain(moved.await).unwrap();
+    assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
+    leader.wait_end(LONG).await.unwrap();
+    assert!(leader_key(&cluster).await > short, "{}", leader.log());
+    leader.start().unwrap();
+    keeps_postgres("a handover with a short ttl").await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::command::{CommandReply, PendingCommand, RestCommand};
-use config::{NodeName, SettingsRole, StoreConfig};
+use config::{NodeName, SettingsRole, StoreConfig, SynchronousMode};
 use coordinator::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
 use dcs::Moment;
 use tokio::sync::{mpsc, oneshot};
@@ -26,6 +26,10 @@ use crate::postgres::parameters::PendingParameter;
 use crate::postgres::{conf, controldata, off_loop, parameters, start_stop};
 use crate::settings::{Settings, role_of_standby};
 
+/// The shortest lease under which a leader leaves Postgres to the next daemon.
+const HANDOVER_TTL: Duration = Duration::from_secs(10);
+/// Time limit for moving the leader key to that lease.
+const LENGTHEN: Duration = Duration::from_secs(1);
 /// How often the configuration files are compared with the running server.
 const PENDING: Duration = Duration::from_secs(60);
 /// How long Postgres usually needs to reload. If it is busy, the next checks follow at longer
@@ -78,6 +82,7 @@ impl Node {
             }
             RestCommand::Backup { work, to } => self.backup(&work, to),
             RestCommand::LeaveRunning => {
+                self.lengthen_lease().await;
                 self.end(RequestedAction::LeaveRunning);
                 CommandReply::text(202, "the daemon ends, Postgres goes on")
             }
@@ -145,6 +150,24 @@ impl Node {
             Ok(()) => CommandReply::text(202, "it begins: GET /backups says how far it is"),
             Err(why) => CommandReply::text(409, why),
         }
+    }
+
+    /// Moves the leader key to a longer lease, because the next daemon could not start within a short
+    /// `ttl`. Not with synchronous replication: a standby that replaces a silent leader relies on `ttl`.
+    async fn lengthen_lease(&self) {
+        let (cluster, lease) = (&self.config.settings.cluster, self.lease.state.borrow().clone());
+        let is_short = cluster.ttl < HANDOVER_TTL && cluster.synchronous_mode == SynchronousMode::Off;
+        if !is_short || lease.leading().is_none() || lease.silent {
+            return;
+        }
+        let moved = async {
+            self.lease.set_ttl(HANDOVER_TTL).await;
+            // The lease thread answers in order, so this waits for the change.
+            self.lease.prove().await
+        };
+        let _ = tokio::time::timeout(LENGTHEN, moved).await;
+        let until = self.lease.state.borrow().held.map(|held| held.hard).unwrap_or_default();
+        tracing::info!("the next daemon must take over within {}", dcs::spoken(&Moment::now().until(until)));
     }
 
     /// Prepares the end of the daemon. Its member of the embedded store gives up Raft leadership
