@@ -254,20 +254,32 @@ pub enum RoleArg {
 
 /// `restore`.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false, args = ["to", "accept", "undo"])]
+#[group(required = true, multiple = true, args = ["to", "backup", "back", "forward", "accept", "undo"])]
 pub struct RestoreArgs {
     #[command(flatten)]
     pub cluster: ClusterArg,
     /// Make a copy of the cluster as it was at this time, and print how to look at it. The cluster is
-    /// not changed. The time is such as "2026-12-24 17:45" (local time), or 10min for ten minutes ago,
-    /// or an LSN
-    #[arg(long, value_name = "TIME")]
+    /// not changed. Write a time such as "2026-12-24 17:45" (local time, or add +01), 10min for ten
+    /// minutes ago, an LSN, point:NAME for a restore point, or latest
+    #[arg(long, value_name = "TARGET")]
     pub to: Option<String>,
+    /// Begin with this backup. Without --to, the copy is as at its end
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Make the copy in this directory of the leader's host. It can only be read, not accepted
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["back", "forward", "accept", "undo"])]
+    pub into: Option<String>,
+    /// Move the copy to an earlier time, for example by 5min
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["to", "backup", "forward", "accept", "undo"])]
+    pub back: Option<String>,
+    /// Move the copy to a later time, for example by 30s
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["to", "backup", "accept", "undo"])]
+    pub forward: Option<String>,
     /// Replace the data of the cluster with this copy. The present data are kept
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["to", "backup", "undo"])]
     pub accept: bool,
     /// Bring back the data that the last restore has replaced
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["to", "backup"])]
     pub undo: bool,
     #[command(flatten)]
     pub force: ForceArg,

@@ -15,6 +15,15 @@ pub struct BackupCatalog {
     pub archived_at: Option<u64>,
     /// The last verification of the repository.
     pub verified: Option<BackupVerification>,
+    /// The last restore drill.
+    #[serde(default)]
+    pub drill: Option<DrillResult>,
+    /// When the last drill without a problem ended.
+    #[serde(default)]
+    pub good_drill_at: Option<u64>,
+    /// When the next drill is due, if there is a schedule.
+    #[serde(default)]
+    pub next_drill_at: Option<u64>,
     /// A copy of an earlier state beside the data directory, for people to read.
     pub copy: Option<RestoredCopy>,
     /// The last error; empty if the last action succeeded.
@@ -22,7 +31,7 @@ pub struct BackupCatalog {
 }
 
 /// One backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupEntry {
     /// Its name in the repository.
     pub label: String,
@@ -30,8 +39,14 @@ pub struct BackupEntry {
     pub kind: String,
     /// When it began.
     pub start: u64,
-    /// When it ended. One can restore to this time and later ones.
+    /// When it ended. One can restore to later times.
     pub stop: u64,
+    /// The timeline on which it ended.
+    #[serde(default)]
+    pub timeline: u32,
+    /// The LSN at which it ended, as a number.
+    #[serde(default)]
+    pub lsn: u64,
     /// Size of the database, in bytes.
     pub size: u64,
     /// Size in the repository, in bytes.
@@ -43,7 +58,7 @@ pub struct BackupEntry {
 /// What runs now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunningBackupWork {
-    /// `full`, `incr`, `verify` or `check`.
+    /// `full`, `incr`, `verify`, `check` or `drill`.
     pub what: String,
     /// Since when.
     pub since: u64,
@@ -52,11 +67,20 @@ pub struct RunningBackupWork {
 }
 
 /// A copy of the cluster as it was at an earlier time.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RestoredCopy {
     /// The time or LSN that was asked for.
     pub target: String,
-    /// When the work began.
+    /// The backup from which it is restored.
+    #[serde(default)]
+    pub backup: String,
+    /// The directory that was chosen for it.
+    #[serde(default)]
+    pub into: Option<String>,
+    /// How much of the backup is restored, in percent, if it is known.
+    #[serde(default)]
+    pub percent: Option<f64>,
+    /// When the work began, and later since when it can be read.
     pub since: u64,
     /// The directory of its socket, when it can be read.
     pub socket: Option<String>,
@@ -78,4 +102,39 @@ pub struct BackupVerification {
     pub at: u64,
     /// The damaged files and missing segments; empty if all is well.
     pub problems: Vec<String>,
+}
+
+/// The result of a restore drill.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct DrillResult {
+    /// The member on which it ran.
+    pub member: String,
+    /// The backup that was restored.
+    pub backup: String,
+    /// When it began.
+    pub began: u64,
+    /// When it ended.
+    pub ended: u64,
+    /// The time until the copy could be read, in seconds.
+    pub restore_seconds: Option<f64>,
+    /// The time that a write needed to reach the archive, in seconds. So much would have been missing
+    /// after the loss of all hosts.
+    pub missing_seconds: Option<f64>,
+    /// The checks that have passed.
+    pub passed: Vec<String>,
+    /// What is wrong; empty if the drill has passed.
+    pub problems: Vec<String>,
+}
+
+/// What `POST /backups` should restore.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RestoreRequest {
+    /// A time with its zone, an LSN, `point:NAME` or `latest`. Without it, the end of `backup`.
+    pub to: Option<String>,
+    /// The backup to begin with.
+    pub backup: Option<String>,
+    /// The directory for the copy, on the leader's host.
+    pub into: Option<String>,
+    /// True if the present copy gets this target.
+    pub reuse: bool,
 }

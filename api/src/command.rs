@@ -52,10 +52,10 @@ pub enum RestCommand {
     Quarantine(Option<String>),
     /// Begins work on the backups (`POST /backups`).
     Backup {
-        /// `full`, `incr`, `verify`, `check`, `restore` or `discard`.
+        /// `full`, `incr`, `verify`, `check`, `drill`, `restore`, `discard`, `accept` or `undo`.
         work: String,
-        /// For `restore`: a time or an LSN.
-        to: Option<String>,
+        /// The target for `restore`.
+        restore: crate::backups::RestoreRequest,
     },
     /// Returns the audit log (`GET /audit`).
     Audit,

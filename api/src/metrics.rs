@@ -282,6 +282,11 @@ fn statistics(page: &mut MetricsPage, read: &Statistics) {
             "WAL segments that are not archived yet.",
             read.unarchived,
         );
+        page.gauge(
+            "matriarch_unarchived_bytes",
+            "WAL of a primary that is not archived yet, with the current segment.",
+            read.unarchived_bytes,
+        );
     }
     let slots = read.slots.iter().map(|(name, bytes)| (name, bytes.to_string()));
     page.series("matriarch_slot_retained_bytes", "WAL that a replication slot keeps.", "slot", slots);
@@ -309,6 +314,30 @@ fn backups(page: &mut MetricsPage, known: &BackupCatalog) {
         "Epoch seconds of the last verification without a problem.",
         at,
     );
+    let good = known.good_drill_at.unwrap_or_default();
+    page.gauge(
+        "matriarch_last_good_drill_time",
+        "Epoch seconds of the last restore drill that passed.",
+        good,
+    );
+    if let Some(next) = known.next_drill_at {
+        page.gauge(
+            "matriarch_next_drill_time",
+            "Epoch seconds at which the next restore drill is due.",
+            next,
+        );
+    }
+    let Some(drill) = &known.drill else { return };
+    let failed = u8::from(!drill.problems.is_empty());
+    page.gauge("matriarch_drill_failed", "1 if the last restore drill failed or took too long.", failed);
+    if let Some(seconds) = drill.restore_seconds {
+        let help = "How long the restore of the last drill took.";
+        page.gauge("matriarch_drill_restore_seconds", help, format!("{seconds:.1}"));
+    }
+    if let Some(seconds) = drill.missing_seconds {
+        let help = "How long a write of the last drill needed to reach the archive.";
+        page.gauge("matriarch_drill_missing_seconds", help, format!("{seconds:.1}"));
+    }
 }
 
 fn retrying(page: &mut MetricsPage, status: &NodeStatus) {

@@ -11,6 +11,7 @@ use http::Uri;
 use serde_json::{Map, Value};
 
 use crate::access::ChangedSettings;
+use crate::backups::RestoreRequest;
 use crate::body::{OptionalBody, RequiredBody};
 use crate::command::{ApprovalCommand, CommandReply, RestCommand};
 use crate::identity::CallerIdentity;
@@ -147,7 +148,9 @@ pub(crate) async fn quarantine(State(node): PostState, uri: Uri) -> CommandReply
 pub(crate) async fn backup(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
     let text = |key: &str| body.get(key).and_then(Value::as_str).map(str::to_owned);
     let work = text("work").unwrap_or_else(|| "full".to_owned());
-    node.carry_out(Ok(RestCommand::Backup { work, to: text("to") })).await
+    let reuse = body.get("reuse").and_then(Value::as_bool) == Some(true);
+    let restore = RestoreRequest { to: text("to"), backup: text("backup"), into: text("into"), reuse };
+    node.carry_out(Ok(RestCommand::Backup { work, restore })).await
 }
 
 pub(crate) async fn audit(State(node): PostState) -> CommandReply {

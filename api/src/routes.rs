@@ -195,14 +195,14 @@ pub static ROUTES: &[Route] = &[
         "/backups",
         Endpoint::Backups,
         &[200],
-        "The backups that the leader knows, what runs now, the last archived WAL and the last verification.",
+        "The backups that the leader knows, what runs now, the last archived WAL, the last verification and the last drill.",
     ),
     guarded(
         Method::POST,
         "/backups",
         Endpoint::Backup,
         &[200, 202, 400, 409, 411, 503],
-        "Begins work on the backups: full, incr, verify or check (work); restore makes a copy of an earlier state beside the data directory (to: a time or an LSN), discard removes it, accept replaces the data of the cluster with it, undo brings the replaced data back. Ask the leader.",
+        "Begins work on the backups: full, incr, verify, check or drill (work); restore makes a copy of an earlier state beside the data directory, discard removes it, accept replaces the data of the cluster with it, undo brings the replaced data back. Ask the leader.",
     ),
     guarded(
         Method::GET,

@@ -16,6 +16,8 @@ pub struct Statistics {
     pub blocks_read: u64,
     /// WAL segments that wait for `archive_command`.
     pub unarchived: u64,
+    /// WAL of a primary that is not archived yet, in bytes.
+    pub unarchived_bytes: u64,
     /// WAL that each replication slot keeps, in bytes.
     pub slots: BTreeMap<String, u64>,
     /// Live and dead rows of each database.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use croner::Cron;
 use jiff::ZonedDateTime;
 
+use crate::drill::DrillSettings;
 use crate::problem::Problem;
 use crate::tree::YamlNode;
 use crate::{quantity, read};
@@ -18,6 +19,8 @@ const NIGHTLY: &str = "0 2 * * *";
 const VERIFY: &str = "0 5 * * *";
 /// Without an archive there are no backups.
 const ARCHIVE_MODE: &str = "postgresql.parameters.archive_mode";
+/// A lost host should lose at most a minute. The rest of it is for archiving the segment.
+const ARCHIVE_TIMEOUT: &str = "50s";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The backups of a cluster.
@@ -25,6 +28,12 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub struct BackupConfig {
     /// The storage.
     pub repository: Repository,
+    /// The name of this cluster in the storage.
+    pub stanza: String,
+    /// The commands of another tool than pgBackRest.
+    pub commands: Option<BackupCommands>,
+    /// The restore drills.
+    pub drill: DrillSettings,
     /// The times of full backups.
     pub schedule: CronSchedule,
     /// The times of incremental backups, if there are any.
@@ -33,10 +42,50 @@ pub struct BackupConfig {
     pub verify_schedule: CronSchedule,
     /// How long a full backup is kept, with the WAL since then. At least one is always kept.
     pub retention: Duration,
-    /// A file on each host with the keys of the storage, in the format of pgBackRest.
+    /// A file on each host with the keys of the storage: options of pgBackRest, or variables for
+    /// the commands.
     pub credentials_file: Option<PathBuf>,
     /// Additional options of pgBackRest.
     pub options: BTreeMap<String, String>,
+}
+
+/// Shell commands for a backup tool such as Barman or WAL-G.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupCommands {
+    /// Archives a WAL file, as `archive_command`.
+    pub archive: String,
+    /// Fetches a WAL file, as `restore_command`.
+    pub fetch: String,
+    /// Makes a full backup.
+    pub backup: String,
+    /// Prints the backups as JSON.
+    pub list: String,
+    /// Restores the backup `$BACKUP` into `$DIRECTORY`.
+    pub restore: String,
+    /// Removes old backups.
+    pub expire: Option<String>,
+    /// Fails if the repository is damaged.
+    pub verify: Option<String>,
+}
+
+/// The keys of `backup.commands` that must be set.
+const COMMANDS: [&str; 5] = ["archive", "fetch", "backup", "list", "restore"];
+
+impl BackupCommands {
+    fn read(document: &YamlNode) -> Option<Self> {
+        let text = |key: &str| read::text(document, &format!("backup.commands.{key}"));
+        let [archive, fetch, backup, list, restore] = COMMANDS.map(text);
+        let (expire, verify) = (text("expire"), text("verify"));
+        Some(Self {
+            archive: archive?,
+            fetch: fetch?,
+            backup: backup?,
+            list: list?,
+            restore: restore?,
+            expire,
+            verify,
+        })
+    }
 }
 
 /// The storage of backups.
@@ -58,7 +107,7 @@ pub enum Repository {
 pub struct CronSchedule(Cron);
 
 impl CronSchedule {
-    fn read(text: &str) -> Option<Self> {
+    pub(crate) fn read(text: &str) -> Option<Self> {
         Cron::from_str(text).ok().map(Self)
     }
 
@@ -66,6 +115,21 @@ impl CronSchedule {
     #[must_use]
     pub fn last(&self, now: &ZonedDateTime) -> Option<ZonedDateTime> {
         self.0.find_previous_occurrence(now, true).ok()
+    }
+
+    /// Returns the first scheduled time after this one. `None` if the schedule never happens.
+    #[must_use]
+    pub fn next(&self, after: &ZonedDateTime) -> Option<ZonedDateTime> {
+        self.0.find_next_occurrence(after, false).ok()
+    }
+}
+
+impl std::fmt::Display for Repository {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Directory(path) => write!(f, "{}", path.display()),
+            Self::S3 { bucket, path } => write!(f, "s3://{bucket}{path}"),
+        }
     }
 }
 
@@ -82,11 +146,14 @@ impl Repository {
 
 impl BackupConfig {
     /// Reads the section. `None` if there is no repository, or if it is wrong.
-    pub(crate) fn read(document: &YamlNode) -> Option<Self> {
+    pub(crate) fn read(document: &YamlNode, scope: &str) -> Option<Self> {
         let text = |key: &str| read::text(document, &format!("backup.{key}"));
         let schedule = |key: &str| text(key).and_then(|text| CronSchedule::read(&text));
         Some(Self {
             repository: Repository::read(&text("repository")?)?,
+            stanza: text("stanza").unwrap_or_else(|| scope.to_owned()),
+            commands: BackupCommands::read(document),
+            drill: DrillSettings::read(document),
             schedule: schedule("schedule").or_else(|| CronSchedule::read(NIGHTLY))?,
             incremental_schedule: schedule("incremental_schedule"),
             verify_schedule: schedule("verify_schedule").or_else(|| CronSchedule::read(VERIFY))?,
@@ -98,51 +165,74 @@ impl BackupConfig {
 
     /// Adds the parameters of Postgres that the archive needs. Values of the operator stay.
     pub(crate) fn add_parameters(
+        &self,
         data_dir: &Path,
-        stanza: &str,
         parameters: &mut BTreeMap<String, String>,
         recovery: &mut BTreeMap<String, String>,
     ) {
-        let (archive, restore) = archive_parameters(data_dir, stanza);
+        let (archive, restore) = self.archive_commands(data_dir);
         let mut add = |name: &str, value: String| {
             parameters.entry(name.to_owned()).or_insert(value);
         };
         add("archive_mode", "on".to_owned());
-        add("archive_timeout", "60s".to_owned());
+        add("archive_timeout", ARCHIVE_TIMEOUT.to_owned());
         add("archive_command", archive);
         recovery.entry("restore_command".to_owned()).or_insert(restore);
     }
+
+    /// Returns the values of `archive_command` and `restore_command`.
+    #[must_use]
+    pub fn archive_commands(&self, data_dir: &Path) -> (String, String) {
+        // Postgres replaces `%p` and others, so `%` is doubled.
+        if let Some(commands) = &self.commands {
+            let prefix = self.shell_prefix().replace('%', "%%");
+            return (
+                format!("{prefix}{}", commands.archive.trim()),
+                format!("{prefix}{}", commands.fetch.trim()),
+            );
+        }
+        let file = quoted(&pgbackrest_file(data_dir).display().to_string());
+        let tool = format!("pgbackrest --config={file} --stanza={}", quoted(&self.stanza)).replace('%', "%%");
+        (format!("{tool} archive-push %p"), format!("{tool} archive-get %f \"%p\""))
+    }
+
+    /// Returns the shell code before each of `backup.commands`. It sets `REPOSITORY`, `STANZA` and the
+    /// variables in the file with the keys.
+    #[must_use]
+    pub fn shell_prefix(&self) -> String {
+        let (repository, stanza) = (quoted(&self.repository.to_string()), quoted(&self.stanza));
+        let file = self.credentials_file.as_ref().map(|file| quoted(&file.display().to_string()));
+        let keys = file.map(|file| format!(". {file}; ")).unwrap_or_default();
+        format!("set -a; REPOSITORY={repository}; STANZA={stanza}; {keys}")
+    }
+}
+
+/// The private folder beside the data directory, for the settings of pgBackRest and restored copies.
+#[must_use]
+pub fn backup_folder(data_dir: &Path) -> PathBuf {
+    let mut path = data_dir.as_os_str().to_owned();
+    path.push(".backup");
+    PathBuf::from(path)
 }
 
 /// The file with the settings of pgBackRest. matriarch writes it.
 #[must_use]
 pub fn pgbackrest_file(data_dir: &Path) -> PathBuf {
-    let mut path = data_dir.as_os_str().to_owned();
-    path.push(".backup");
-    PathBuf::from(path).join("pgbackrest.conf")
+    backup_folder(data_dir).join("pgbackrest.conf")
 }
 
-/// Returns the values of `archive_command` and `restore_command`.
-#[must_use]
-pub fn archive_parameters(data_dir: &Path, stanza: &str) -> (String, String) {
-    let file = quoted(&pgbackrest_file(data_dir).display().to_string());
-    let tool = format!("pgbackrest --config={file} --stanza={}", quoted(stanza));
-    (format!("{tool} archive-push %p"), format!("{tool} archive-get %f \"%p\""))
-}
-
-/// Quotes a word for the shell. Postgres replaces `%p` and others, so `%` is doubled.
+/// Quotes a word for the shell.
 fn quoted(word: &str) -> String {
-    shlex::try_quote(word).map_or_else(|_| word.to_owned(), |word| word.replace('%', "%%"))
+    shlex::try_quote(word).map_or_else(|_| word.to_owned(), std::borrow::Cow::into_owned)
 }
 
 /// Returns the wrong values of the section.
 pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
-    let given = |key: &str| {
-        let path = format!("backup.{key}");
-        Some((document.at(&path)?.place.clone(), read::text(document, &path)?, path))
-    };
+    let given =
+        |key: &str| Some((document.at(key)?.place.clone(), read::text(document, key)?, key.to_owned()));
     let mut problems = Vec::new();
-    for key in ["schedule", "incremental_schedule", "verify_schedule"] {
+    for key in ["backup.schedule", "backup.incremental_schedule", "backup.verify_schedule", "drill.schedule"]
+    {
         if let Some((place, text, path)) = given(key)
             && CronSchedule::read(&text).is_none()
         {
@@ -156,15 +246,42 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
             ));
         }
     }
-    if let Some((place, text, path)) = given("repository")
+    if let Some((place, text, path)) = given("backup.repository")
         && Repository::read(&text).is_none()
     {
         let advice = "write the path of a directory, or s3://BUCKET/PATH";
         problems.push(Problem::error(&place, &path, format!("is {text:?}, which is no storage"), advice));
     }
+    if let Some((place, text, path)) = given("drill.directory")
+        && !text.starts_with('/')
+    {
+        problems.push(Problem::error(
+            &place,
+            &path,
+            format!("is {text:?}"),
+            "write a path that begins with /",
+        ));
+    }
+    if let Some((place, text, path)) = given("backup.stanza")
+        && !text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+    {
+        problems.push(Problem::error(&place, &path, format!("is {text:?}"), "use letters, digits, - and _"));
+    }
+    let is_set = |key: &&str| given(&format!("backup.commands.{key}")).is_some();
+    let (set, missing): (Vec<&str>, Vec<&str>) = COMMANDS.into_iter().partition(is_set);
+    if let Some(commands) = document.at("backup.commands").filter(|_| !set.is_empty() && !missing.is_empty())
+    {
+        let found = format!("lacks {}", missing.join(", "));
+        problems.push(Problem::error(
+            &commands.place,
+            "backup.commands",
+            found,
+            "add them, or remove the section",
+        ));
+    }
     let mode = document.at(ARCHIVE_MODE).and_then(|node| Some((&node.place, node.as_text()?)));
     if let Some((place, text)) = mode
-        && given("repository").is_some()
+        && given("backup.repository").is_some()
         && quantity::boolean(text) == Some(false)
     {
         let found = "is off, but the section backup needs the archive";
@@ -182,7 +299,7 @@ mod tests {
 
     fn read(section: &serde_json::Value) -> (Option<BackupConfig>, Vec<String>) {
         let tree = YamlNode::from_json(&json!({"backup": section}), &ValueOrigin::Document);
-        (BackupConfig::read(&tree), problems(&tree).iter().map(ToString::to_string).collect())
+        (BackupConfig::read(&tree, "demo"), problems(&tree).iter().map(ToString::to_string).collect())
     }
 
     #[test]
@@ -199,6 +316,8 @@ mod tests {
     fn wrong_values_are_named() {
         let (_, problems) = read(&json!({"repository": "backups", "schedule": "every night"}));
         assert!(problems.len() == 2 && problems[0].contains("0 2 * * *"), "{problems:?}");
+        let (_, problems) = read(&json!({"repository": "/b", "commands": {"archive": "a", "fetch": "f"}}));
+        assert!(problems.len() == 1 && problems[0].contains("lacks backup, list, restore"), "{problems:?}");
     }
 
     #[test]
@@ -217,7 +336,8 @@ mod tests {
     fn the_archive_needs_no_other_setting() {
         let (mut parameters, mut recovery) = (BTreeMap::new(), BTreeMap::new());
         parameters.insert("archive_timeout".to_owned(), "5min".to_owned());
-        BackupConfig::add_parameters(Path::new("/my data/100%"), "demo", &mut parameters, &mut recovery);
+        let backup = read(&json!({"repository": "/backups"})).0.unwrap();
+        backup.add_parameters(Path::new("/my data/100%"), &mut parameters, &mut recovery);
         assert_eq!(parameters["archive_timeout"], "5min");
         let archive =
             "pgbackrest --config='/my data/100%%.backup/pgbackrest.conf' --stanza=demo archive-push %p";

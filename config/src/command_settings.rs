@@ -77,6 +77,8 @@ fn is_powerful(path: &str) -> bool {
     match section {
         // Its options name programs, and where the WAL and its keys go.
         "backup" => true,
+        // A superuser runs its queries.
+        "drill" => ["queries", "directory"].contains(&below),
         "postgresql" => {
             let harmless = ["parameters", "use_slots", "use_pg_rewind", "use_unix_socket", "pg_ctl_timeout"];
             let is_parameter = below.starts_with("parameters") || below == "recovery_conf";

@@ -92,10 +92,9 @@ impl MergedSettings {
                 recovery_conf.insert(name.to_ascii_lowercase(), value);
             }
         }
-        let backup = BackupConfig::read(&document);
-        if backup.is_some() {
-            let data_dir = &node.postgresql.data_dir;
-            BackupConfig::add_parameters(data_dir, &node.scope, &mut parameters, &mut recovery_conf);
+        let backup = BackupConfig::read(&document, &node.scope);
+        if let Some(backup) = &backup {
+            backup.add_parameters(&node.postgresql.data_dir, &mut parameters, &mut recovery_conf);
         }
         let (create_replica_methods, first_standby_methods) = replica_methods(&merged, &document);
         let mut arguments = |key: &str, tool: PostgresTool| {

@@ -56,6 +56,10 @@ pub enum RecordKey {
     Secret,
     /// `matriarch/repositories`: where this cluster has made backups (only matriarch).
     Repositories,
+    /// `matriarch/backup_results`: the last verification and restore drill (only matriarch).
+    BackupResults,
+    /// `matriarch/restores`: when the cluster was restored, and from which timeline (only matriarch).
+    Restores,
 }
 
 impl ClusterKeys {
@@ -106,6 +110,8 @@ impl ClusterKeys {
             RecordKey::Unprotected => format!("{base}/matriarch/unprotected"),
             RecordKey::Secret => format!("{base}/matriarch/secret"),
             RecordKey::Repositories => format!("{base}/matriarch/repositories"),
+            RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
+            RecordKey::Restores => format!("{base}/matriarch/restores"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
             RecordKey::Turn => format!("{base}/matriarch/turn"),
         }
@@ -133,6 +139,8 @@ impl ClusterKeys {
             "matriarch/unprotected" => RecordKey::Unprotected,
             "matriarch/secret" => RecordKey::Secret,
             "matriarch/repositories" => RecordKey::Repositories,
+            "matriarch/backup_results" => RecordKey::BackupResults,
+            "matriarch/restores" => RecordKey::Restores,
             other => match other.strip_prefix("matriarch/audit/") {
                 Some(name) => RecordKey::Audit(NodeName::new(name).ok()?),
                 None => RecordKey::Member(NodeName::new(other.strip_prefix("members/")?).ok()?),
@@ -184,6 +192,8 @@ mod tests {
             RecordKey::Unprotected,
             RecordKey::Secret,
             RecordKey::Repositories,
+            RecordKey::BackupResults,
+            RecordKey::Restores,
         ] {
             assert_eq!(keys.place(&keys.path(&place)), Some(place));
         }

@@ -165,3 +165,29 @@ tests:
             exp_annotations:
               summary: "The last backup of a is 1d 16h 0m 0s old"
               action: "Run: matriarchctl backup list"
+  - name: A drill that fails and passes later, and one that is due at 1:00 and does not run.
+    interval: 1h
+    input_series:
+      - {series: 'matriarch_drill_failed{scope="a",name="n1"}', values: "0 0 1 1 0x20"}
+      - {series: 'matriarch_next_drill_time{scope="b",name="n1"}', values: "3600x24"}
+    alert_rule_test:
+      - eval_time: 3h
+        alertname: DrillFailed
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, severity: critical}
+            exp_annotations:
+              summary: "The last restore drill of a failed, or took too long"
+              action: "Run: matriarchctl backup list"
+      - eval_time: 5h
+        alertname: DrillFailed
+        exp_alerts: []
+      - eval_time: 12h
+        alertname: DrillLate
+        exp_alerts: []
+      - eval_time: 14h
+        alertname: DrillLate
+        exp_alerts:
+          - exp_labels: {scope: b, name: n1, severity: warning}
+            exp_annotations:
+              summary: "The restore drill of b is 13h 0m 0s late"
+              action: "Run: matriarchctl backup drill"

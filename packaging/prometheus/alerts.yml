@@ -157,6 +157,18 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.scope }} is {{ $value | humanizeDuration }} old"
           action: "Run: matriarchctl backup list"
+      - alert: DrillFailed
+        expr: matriarch_drill_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The last restore drill of {{ $labels.scope }} failed, or took too long"
+          action: "Run: matriarchctl backup list"
+      - alert: DrillLate
+        expr: time() - matriarch_next_drill_time > 12 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The restore drill of {{ $labels.scope }} is {{ $value | humanizeDuration }} late"
+          action: "Run: matriarchctl backup drill"
       - alert: ArchiveLate
         expr: matriarch_unarchived_segments > 10
         for: 5m

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use api::backups::{BackupCatalog, BackupEntry, RestoredCopy};
+use api::backups::{BackupCatalog, BackupEntry, DrillResult, RestoredCopy};
 use clap::Subcommand;
 use http::Method;
 use serde_json::{Value, json};
@@ -18,11 +18,13 @@ use crate::output::{Cell, OutputFormat, OutputTable, time};
 /// Time limit for one answer of the leader.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Time between two questions while the work runs.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
+/// How often a leader is asked that has not read the catalogue yet.
+const TRIES: u32 = 120;
 /// Time limit for the removal of a copy.
 const REMOVAL: Duration = Duration::from_secs(120);
 /// Time limit for the whole work. The leader uses the same.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
 /// What to do with the backups.
 #[derive(Debug, Subcommand)]
@@ -48,16 +50,12 @@ pub enum BackupCommand {
         #[command(flatten)]
         cluster: ClusterArg,
     },
-    /// Make a copy of the cluster as it was at a time, beside it, and print how to connect. Use it to
-    /// fetch a dropped table. The cluster is not changed
-    Restore {
+    /// Restore the newest backup as a test, check the copy, and remove it
+    Drill {
         #[command(flatten)]
         cluster: ClusterArg,
-        /// The time, such as "2026-12-24 17:45" (local time), how long ago, such as 10min, or an LSN
-        #[arg(long, value_name = "TIME")]
-        to: String,
     },
-    /// Remove that copy
+    /// Remove the copy that matriarchctl restore has made
     Discard {
         #[command(flatten)]
         cluster: ClusterArg,
@@ -74,7 +72,7 @@ impl BackupCommand {
     pub fn cluster(&self) -> Option<&str> {
         let (Self::List { cluster, .. }
         | Self::Run { cluster, .. }
-        | Self::Restore { cluster, .. }
+        | Self::Drill { cluster }
         | Self::Discard { cluster }
         | Self::Verify { cluster }
         | Self::Check { cluster }) = self;
@@ -110,7 +108,16 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             run(access, leader, "verify").await?;
             say("all files of the repository are well")
         }
-        BackupCommand::Restore { to, .. } => restore(access, leader, to).await,
+        BackupCommand::Drill { .. } => {
+            let drill = run(access, leader, "drill").await?.drill.context("the leader shows no drill")?;
+            for check in &drill.passed {
+                say(format!("passed: {check}"))?;
+            }
+            if !drill.problems.is_empty() {
+                bail!("the drill failed: {}", drill.problems.join("; "));
+            }
+            say(format!("the drill has {}", outcome(&drill)))
+        }
         BackupCommand::Discard { .. } => {
             let copies = copies(access, &seen.member_list).await;
             if copies.is_empty() {
@@ -141,13 +148,25 @@ pub(super) async fn read(
         .context("the leader answered no list of backups: it runs Patroni, or an older version")
 }
 
-async fn begin(access: &ClusterAccess, leader: &members::ListedMember, body: &Value) -> anyhow::Result<()> {
-    let answer =
-        access.rest().ask(select::api_url(leader)?, Method::POST, "backups", Some(body), PATIENCE).await?;
-    if answer.code != 202 {
-        bail!("{} answered {answer}", leader.name);
+/// Asks a member to begin some work. A new leader needs a moment to read the catalogue.
+pub(super) async fn begin(
+    access: &ClusterAccess,
+    member: &members::ListedMember,
+    body: &Value,
+) -> anyhow::Result<()> {
+    let mut tries = 0;
+    loop {
+        let answer = access
+            .rest()
+            .ask(select::api_url(member)?, Method::POST, "backups", Some(body), PATIENCE)
+            .await?;
+        tries += 1;
+        match answer.code {
+            202 => return Ok(()),
+            503 if tries < TRIES => tokio::time::sleep(PAUSE).await,
+            _ => bail!("{} answered {answer}", member.name),
+        }
     }
-    Ok(())
 }
 
 /// Returns the members that have a copy of an earlier state. It stays where it was made, also after a
@@ -170,7 +189,7 @@ async fn copies<'a>(
 fn use_of(copy: &RestoredCopy) -> String {
     match &copy.socket {
         _ if !copy.problem.is_empty() => copy.problem.clone(),
-        Some(socket) => format!("psql -h {socket} -U {}", copy.user),
+        Some(socket) => format!("psql -h {socket} -p 5432 -U {}", copy.user),
         None => "it is being restored".to_owned(),
     }
 }
@@ -193,65 +212,43 @@ async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyh
     say(format!("the copy on {} is removed", member.name))
 }
 
-/// Reads the target: a position in the WAL stays, a time gets the format of pgBackRest.
-///
-/// # Errors
-/// If it is neither, or a time at which there was no backup yet, or in the future.
-fn target(to: &str, state: &BackupCatalog) -> anyhow::Result<String> {
-    let is_hex =
-        |part: &str| (1..=8).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if to.split_once('/').is_some_and(|(high, low)| is_hex(high) && is_hex(low)) {
-        return Ok(to.to_owned());
-    }
-    let time = time::since(to)?;
-    if time > api::wall_clock::now() {
-        bail!("{to} is in the future: the latest time that works is now");
-    }
-    let seconds = u64::try_from(time.as_second()).unwrap_or_default();
-    match state.backups.first() {
-        None => bail!("there is no backup yet: run matriarchctl backup run"),
-        Some(first) if seconds < first.stop => {
-            bail!(
-                "{to} is before the end of the first backup: the earliest time that works is {}",
-                at(first.stop)
-            )
+/// Prints the progress of long work in steps of 10 %, with the time that is left.
+#[derive(Debug, Default)]
+pub(super) struct PercentReport {
+    told: f64,
+}
+
+impl PercentReport {
+    /// `since` is the beginning of the work, in seconds since 1970.
+    pub(super) fn tell(&mut self, since: u64, percent: Option<f64>) {
+        if let Some(percent) = percent.filter(|percent| *percent >= self.told + 10.0) {
+            self.told = percent;
+            note(progress(since, percent));
         }
-        Some(_) => Ok(time.strftime("%Y-%m-%d %H:%M:%S+00").to_string()),
     }
 }
 
-/// Restores a copy, waits until it can be read, and prints how to use it.
-pub(super) async fn restore(
-    access: &ClusterAccess,
-    leader: &members::ListedMember,
-    to: &str,
-) -> anyhow::Result<()> {
-    let state = read(access, leader).await?;
-    let target = target(to, &state)?;
-    begin(access, leader, &json!({"work": "restore", "to": target})).await?;
-    note(format!("restoring the state of {target} on {}; the cluster is not changed", leader.name));
-    let ready = async {
-        loop {
-            tokio::time::sleep(PAUSE).await;
-            let copy = read(access, leader).await?.copy.context("the copy was removed")?;
-            if !copy.problem.is_empty() {
-                bail!("{}", copy.problem);
-            }
-            if copy.socket.is_some() {
-                return Ok(copy);
-            }
+fn progress(since: u64, percent: f64) -> String {
+    let took = api::wall_clock::now().as_second().unsigned_abs().saturating_sub(since);
+    match Duration::try_from_secs_f64(Duration::from_secs(took).as_secs_f64() * (100.0 - percent) / percent) {
+        Ok(left) if percent < 100.0 => {
+            format!("{percent:.0} % are done, about {} left", time::age(left.as_secs().cast_signed()))
         }
-    };
-    let copy = tokio::time::timeout(LONGEST, ready).await.context("the restore takes more than a day")??;
-    let socket = copy.socket.unwrap_or_default();
-    say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
-    say(format!("  psql -h {socket} -U {}", copy.user))?;
-    say("To fetch one table:")?;
-    say(format!("  pg_dump -h {socket} -U {} -t TABLE DATABASE | psql DATABASE", copy.user))?;
-    if let Some(reached) = copy.reached {
-        say(format!("Its last commit is from {reached}."))?;
+        _ => format!("{percent:.0} % are done"),
     }
-    say("It is removed after 12 hours, or by: matriarchctl backup discard")
+}
+
+/// Says what a drill has found, after "has".
+fn outcome(drill: &DrillResult) -> String {
+    if !drill.problems.is_empty() {
+        return format!("failed: {}", drill.problems.join("; "));
+    }
+    format!(
+        "passed: {} was restored in {:.1} s, and a write needed {:.1} s to reach the archive",
+        drill.backup,
+        drill.restore_seconds.unwrap_or_default(),
+        drill.missing_seconds.unwrap_or_default()
+    )
 }
 
 /// Begins the work, and waits for its end. The work goes on if this program ends.
@@ -261,19 +258,13 @@ async fn run(
     work: &str,
 ) -> anyhow::Result<BackupCatalog> {
     begin(access, leader, &json!({"work": work})).await?;
-    let mut told = 0.0;
+    let mut report = PercentReport::default();
     let ended = async {
         loop {
             tokio::time::sleep(PAUSE).await;
             let state = read(access, leader).await?;
             match &state.running {
-                Some(running) => {
-                    let percent = running.percent.unwrap_or_default();
-                    if percent >= told + 10.0 {
-                        told = percent;
-                        note(format!("{percent:.0} %"));
-                    }
-                }
+                Some(running) => report.tell(running.since, running.percent),
                 None if state.error.is_empty() && state.read_at.is_none() => {
                     bail!("{} is not the leader any more: the work was ended", leader.name)
                 }
@@ -289,22 +280,39 @@ async fn run(
 
 fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> anyhow::Result<()> {
     let columns = ["Backup", "Kind", "Began", "Took", "Database", "Stored", "Problem"];
-    let rows = state.backups.iter().map(|entry| row(entry, format)).collect();
+    let mut columns = columns.map(str::to_owned).to_vec();
+    let mut rows: Vec<Vec<Cell>> = state.backups.iter().map(|entry| row(entry, format)).collect();
+    if format != OutputFormat::Pretty {
+        // A table has these times in sentences below it.
+        columns.extend(["Restores from", "Restores to", "Verified"].map(str::to_owned));
+        let good = state.verified.as_ref().filter(|verified| verified.problems.is_empty());
+        for (row, entry) in rows.iter_mut().zip(&state.backups) {
+            let verified = good.map(|verified| verified.at).filter(|at| *at >= entry.stop);
+            let times = [entry.stop + 1, state.archived_at.unwrap_or_default(), verified.unwrap_or_default()];
+            row.extend(times.map(|at| Cell::Number(at.cast_signed())));
+        }
+    }
     let title = format!(" Cluster: {} ", access.cluster());
-    say(OutputTable { title, columns: columns.map(str::to_owned).to_vec(), rows, sparse: false }
-        .write(format, "\t"))?;
+    say(OutputTable { title, columns, rows, sparse: false }.write(format, "\t"))?;
     if format != OutputFormat::Pretty {
         return Ok(());
     }
     match (state.backups.first(), state.archived_at) {
         (Some(first), Some(last)) => {
-            say(format!("One can restore to each time from {} to {}.", at(first.stop), at(last)))?;
+            say(format!(
+                "One can restore to each time from {} to {}.",
+                at(first.stop + 1),
+                at(last.max(first.stop + 1))
+            ))?;
         }
         (Some(_), None) => say("No WAL is archived since the last start of the leader.")?,
         (None, _) => say("There is no backup yet. Run: matriarchctl backup run")?,
     }
     if let Some(running) = &state.running {
-        let percent = running.percent.map(|percent| format!(", {percent:.0} % are done")).unwrap_or_default();
+        let percent = running
+            .percent
+            .map(|percent| format!(", {}", progress(running.since, percent)))
+            .unwrap_or_default();
         say(format!("Now runs since {}: {}{percent}.", at(running.since), running.what))?;
     }
     if let Some(verified) = &state.verified {
@@ -313,6 +321,9 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             problems => problems.join("; "),
         };
         say(format!("Verified at {}: {found}.", at(verified.at)))?;
+    }
+    if let Some(drill) = &state.drill {
+        say(format!("The drill of {} has {}.", at(drill.ended), outcome(drill)))?;
     }
     if !state.error.is_empty() {
         say(format!("The last work failed: {}", state.error))?;
@@ -346,30 +357,4 @@ fn size(bytes: u64) -> String {
     let unit = units.iter().enumerate().rev().find(|(power, _)| bytes >> (10 * power) > 0);
     let (power, unit) = unit.unwrap_or((0, &"bytes"));
     format!("{} {unit}", bytes >> (10 * power))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_target_is_a_position_or_a_time_that_has_a_backup() {
-        let entry = BackupEntry {
-            label: String::new(),
-            kind: "full".to_owned(),
-            start: 1_700_000_000,
-            stop: 1_700_000_060,
-            size: 1,
-            stored: 1,
-            has_errors: false,
-        };
-        let state = BackupCatalog { backups: vec![entry], ..BackupCatalog::default() };
-        let read = |to: &str| target(to, &state).map_err(|error| error.to_string());
-        assert_eq!(read("0/3000060").unwrap(), "0/3000060");
-        assert_eq!(read("2024/12/24 17:45Z").unwrap(), "2024-12-24 17:45:00+00");
-        assert!(read("24/12/2024 17:45").unwrap_err().contains("write for example"));
-        assert!(read("2023-01-01").unwrap_err().contains("the earliest time that works is 2023-11-14"));
-        assert!(read("2999-01-01").unwrap_err().contains("in the future"));
-        assert!(target("10min", &BackupCatalog::default()).is_err());
-    }
 }

@@ -4,21 +4,24 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use api::backups::RestoredCopy;
 use http::Method;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use crate::cli::RestoreArgs;
 use crate::cluster::{ClusterAccess, members, progress, select};
-use crate::commands::backup;
+use crate::commands::backup::{self, LONGEST, PAUSE, PercentReport};
 use crate::commands::maintenance::ask_member;
-use crate::output::prompt::{confirm, say};
+use crate::output::prompt::{confirm, note, say};
+use crate::output::time;
 
 /// Time limit for the exchange of the data. The leader answers after its Postgres has started.
 const EXCHANGE: Duration = Duration::from_secs(3600);
 /// Time limit for the promotion after that.
 const PROMOTION: Duration = Duration::from_secs(600);
-/// Time between two questions.
-const PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for one answer.
 const ANSWER: Duration = Duration::from_secs(10);
 
@@ -29,23 +32,20 @@ const ANSWER: Duration = Duration::from_secs(10);
 pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Result<()> {
     let seen = access.look().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
-    if let Some(to) = &wanted.to {
-        backup::restore(access, leader, to).await?;
-        return say("To put it in the place of the cluster's data: matriarchctl restore --accept");
+    if !wanted.accept && !wanted.undo {
+        return make_copy(access, leader, wanted).await;
     }
-    let question = if wanted.accept {
-        let copy = backup::read(access, leader).await?.copy.filter(|copy| copy.socket.is_some());
-        let copy = copy.with_context(|| {
-            format!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
-        })?;
-        format!(
-            "All changes since {} leave the cluster, and clients are disconnected. Continue?",
-            copy.reached.unwrap_or(copy.target)
-        )
+    let since = if wanted.accept {
+        let copy = readable_copy(access, leader).await?;
+        copy.reached.unwrap_or(copy.target)
     } else {
-        "All changes since the last restore leave the cluster, and clients are disconnected. Continue?"
-            .to_owned()
+        "the last restore".to_owned()
     };
+    let question = format!(
+        "All changes since {since} leave the cluster on all members, and clients are disconnected. {} keeps them in \
+         its quarantine. Continue?",
+        leader.name
+    );
     if !wanted.force.force && !confirm(&question)? {
         bail!("nothing was changed");
     }
@@ -73,5 +73,151 @@ async fn promoted(access: &ClusterAccess, leader: &members::ListedMember) {
         .is_ok_and(|answer| answer.code == 200)
     {
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the copy of the leader.
+async fn readable_copy(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+) -> anyhow::Result<RestoredCopy> {
+    let copy = backup::read(access, leader).await?.copy.filter(|copy| copy.socket.is_some());
+    copy.with_context(|| {
+        format!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
+    })
+}
+
+/// Restores a copy or moves it, waits until it can be read, and prints how to use it.
+async fn make_copy(
+    access: &ClusterAccess,
+    leader: &members::ListedMember,
+    wanted: &RestoreArgs,
+) -> anyhow::Result<()> {
+    let step = wanted.back.as_ref().or(wanted.forward.as_ref());
+    let to = match (step, &wanted.to) {
+        (Some(step), _) => Some(moved(&readable_copy(access, leader).await?, step, wanted.back.is_some())?),
+        (None, Some(to)) => Some(target(to, &TimeZone::system())?),
+        (None, None) => None,
+    };
+    let mut body = json!({"work": "restore", "reuse": step.is_some()});
+    let texts = [("to", &to), ("backup", &wanted.backup), ("into", &wanted.into)];
+    if let Some(fields) = body.as_object_mut() {
+        fields
+            .extend(texts.iter().filter_map(|(key, text)| Some(((*key).to_owned(), json!(text.as_ref()?)))));
+    }
+    backup::begin(access, leader, &body).await?;
+    let ready = async {
+        let (mut report, mut is_told) = (PercentReport::default(), false);
+        loop {
+            let copy = backup::read(access, leader).await?.copy.context("the copy was removed")?;
+            if !copy.problem.is_empty() {
+                bail!("{}", copy.problem);
+            }
+            if !std::mem::replace(&mut is_told, true) {
+                let RestoredCopy { target, backup, .. } = &copy;
+                note(format!(
+                    "restoring {target} from the backup {backup} on {}; the cluster is not changed",
+                    leader.name
+                ));
+            }
+            if copy.socket.is_some() {
+                return Ok(copy);
+            }
+            report.tell(copy.since, copy.percent);
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    let copy = tokio::time::timeout(LONGEST, ready).await.context("the restore takes more than a day")??;
+    let socket = copy.socket.unwrap_or_default();
+    say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
+    say(format!("  psql -h {socket} -p 5432 -U {}", copy.user))?;
+    say("To fetch one table:")?;
+    say(format!("  pg_dump -h {socket} -p 5432 -U {} -t TABLE DATABASE | psql DATABASE", copy.user))?;
+    if let Some(reached) = copy.reached {
+        say(format!(
+            "Its last commit is from {reached}. To change that: matriarchctl restore --back 1min, or --forward"
+        ))?;
+    }
+    say("It is removed after 12 hours, or by: matriarchctl backup discard")?;
+    if copy.into.is_none() {
+        say("To put it in the place of the cluster's data: matriarchctl restore --accept")?;
+    }
+    Ok(())
+}
+
+/// Writes a time in UTC, so that it means the same on the leader's host.
+fn utc(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%M:%S%.f+00").to_string()
+}
+
+/// Reads the target. A time without a zone is in `zone`. The leader checks if it can be reached.
+///
+/// # Errors
+/// If it is no target, or a local time that does not exist exactly once.
+fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
+    if to == "latest" || to.starts_with("point:") || to.parse::<dcs::Lsn>().is_ok() {
+        return Ok(to.to_owned());
+    }
+    let plain = to.trim().replace('/', "-");
+    if plain.parse::<Timestamp>().is_err()
+        && let Ok(local) = plain.parse::<DateTime>()
+    {
+        let found = zone.to_ambiguous_timestamp(local);
+        let (earlier, later) = (found.earlier()?, found.later()?);
+        if earlier != later {
+            bail!(
+                "the clocks were changed at {to}, so it is not one time: write {} or {}",
+                utc(earlier),
+                utc(later)
+            );
+        }
+        return Ok(utc(earlier));
+    }
+    let time = time::since(to).context("for another time zone add its offset, as in 2026-12-24 17:45+01")?;
+    Ok(utc(time))
+}
+
+/// Returns the time that is `step` before or after the target of the copy.
+fn moved(copy: &RestoredCopy, step: &str, is_back: bool) -> anyhow::Result<String> {
+    let step = step.parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
+    let step = step.context("write the step as a duration, such as 30s, 5min or 2h")?;
+    let time = copy.target.parse::<Timestamp>().ok().or_else(|| copy.reached.as_ref()?.parse().ok());
+    let time = time
+        .context("the time of the copy is not known: run matriarchctl backup discard, and restore again")?;
+    Ok(utc(time.checked_add(if is_back { -step } else { step })?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_means_the_same_on_the_leader() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let read = |to: &str| target(to, &berlin).map_err(|error| format!("{error:#}"));
+        for same in ["0/3000060", "latest", "point:before upgrade"] {
+            assert_eq!(read(same).unwrap(), same);
+        }
+        for time in ["2024/12/24 17:45Z", "2024-12-24 18:45", "2024-12-24 12:45-05", "2024-12-24T23:15+05:30"]
+        {
+            assert_eq!(read(time).unwrap(), "2024-12-24 17:45:00+00", "{time}");
+        }
+        assert!(read("24/12/2024 17:45").unwrap_err().contains("write for example"));
+        assert!(read("2024-12-24 17:45 EST").unwrap_err().contains("add its offset"));
+        let twice = read("2024-10-27 02:30").unwrap_err();
+        assert!(twice.contains("2024-10-27 00:30:00+00 or 2024-10-27 01:30:00+00"), "{twice}");
+    }
+
+    #[test]
+    fn a_copy_moves_from_its_target_or_its_last_commit() {
+        let reached = Some("2024-12-24 17:00:00.5+00".to_owned());
+        let copy = |target: &str| RestoredCopy {
+            target: target.to_owned(),
+            reached: reached.clone(),
+            ..RestoredCopy::default()
+        };
+        assert_eq!(moved(&copy("2024-12-24 17:45:00+00"), "5min", true).unwrap(), "2024-12-24 17:40:00+00");
+        assert_eq!(moved(&copy("latest"), "30s", false).unwrap(), "2024-12-24 17:00:30.5+00");
+        moved(&copy("latest"), "soon", false).unwrap_err();
     }
 }

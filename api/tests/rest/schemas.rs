@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use api::backups::{BackupCatalog, BackupEntry, BackupVerification, RestoredCopy, RunningBackupWork};
+use api::backups::{
+    BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoredCopy, RunningBackupWork,
+};
 use api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use api::{documents, recording, routes};
 use dcs::{Failover, Moment, Revision, Versioned};
@@ -156,12 +158,13 @@ fn the_schemas_are_those_of_the_documents() {
         stop: 2,
         size: 3,
         stored: 4,
-        has_errors: false,
+        ..BackupEntry::default()
     };
     let backups = BackupCatalog {
         backups: vec![backup],
         running: Some(RunningBackupWork { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
         verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()] }),
+        drill: Some(DrillResult::default()),
         copy: Some(RestoredCopy::default()),
         ..BackupCatalog::default()
     };
@@ -186,6 +189,7 @@ fn the_schemas_are_those_of_the_documents() {
         "Backup",
         "RunningBackup",
         "Verified",
+        "DrillResult",
         "RestoredCopy",
     ];
     assert_eq!(judge.missing(&names), Vec::<String>::new(), "no document has these fields");

@@ -42,6 +42,10 @@ pub enum RequiredProgram {
     Chromium,
     /// PgBouncer.
     Pgbouncer,
+    /// The programs of Barman for S3.
+    Barman,
+    /// jq.
+    Jq,
 }
 
 /// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
@@ -58,40 +62,40 @@ const PACKAGERS: [PackageManager; 5] = [
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer",
+                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq",
     },
     PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq",
     },
     PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfsprogs chromium pgbouncer",
+                xfsprogs btrfsprogs chromium pgbouncer barman jq",
     },
     PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq",
     },
     PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
         names: "postgresql etcd haproxy python iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq",
     },
 ];
 
 impl RequiredProgram {
-    fn all() -> [Self; 12] {
+    fn all() -> [Self; 14] {
         [
             Self::Postgres,
             Self::Etcd,
@@ -105,6 +109,8 @@ impl RequiredProgram {
             Self::Btrfs,
             Self::Chromium,
             Self::Pgbouncer,
+            Self::Barman,
+            Self::Jq,
         ]
     }
 
@@ -122,6 +128,8 @@ impl RequiredProgram {
             Self::Btrfs => "mkfs.btrfs",
             Self::Chromium => "Chromium",
             Self::Pgbouncer => "PgBouncer",
+            Self::Barman => "Barman",
+            Self::Jq => "jq",
         }
     }
 }

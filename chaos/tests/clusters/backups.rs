@@ -1,5 +1,5 @@
-//! Tests the backups that matriarch makes itself: the archive, the schedule after a failover, and
-//! `matriarchctl backup`.
+//! Tests the settings of the backups that matriarch makes, and their schedule after a failover. Also
+//! has the functions that all tests of these backups share.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,48 +10,116 @@ use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Returns the time with whole seconds, after the last commit.
-const NOW: &str = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') from pg_sleep(1.1)";
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
-async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
-    let ended = cluster.matriarchctl(args).await.unwrap();
-    (ended.code, ended.out + &ended.err)
+/// Runs `matriarchctl`. Waits while the leader does scheduled work on the backups.
+pub async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
+    let ended = until(PATIENCE * 2, "the end of other work on the backups", async || {
+        let ended = cluster.matriarchctl(args).await?;
+        let text = ended.out + &ended.err;
+        Ok((!text.contains("runs already")).then_some((ended.code, text)))
+    });
+    cluster.explain(ended.await).unwrap()
 }
 
-/// A cluster of two nodes that archives into a directory from its first start.
-async fn with_backups() -> (Cluster, PathBuf) {
+/// Runs `matriarchctl`, which must succeed. Returns what it has printed.
+pub async fn done(cluster: &Cluster, args: &[&str]) -> String {
+    let (code, text) = ctl(cluster, args).await;
+    assert_eq!(code, Some(0), "{args:?}: {text}\n{}", cluster.report());
+    text
+}
+
+/// Runs `matriarchctl`, which must fail with these words. Returns what it has printed.
+pub async fn refused(cluster: &Cluster, args: &[&str], words: &str) -> String {
+    let (code, text) = ctl(cluster, args).await;
+    println!("{args:?}: {text}");
+    assert!(
+        code == Some(1) && text.contains(words),
+        "{args:?} should say {words:?}: {text}\n{}",
+        cluster.report()
+    );
+    text
+}
+
+/// Creates a directory in that of the cluster, for the user of Postgres.
+pub fn directory(cluster: &Cluster, name: &str) -> PathBuf {
+    let path = cluster.dir().join(name);
+    std::fs::create_dir(&path).unwrap();
+    RunAs::choose().unwrap().own(&path).unwrap();
+    path
+}
+
+/// Starts a cluster with these shared settings.
+pub async fn start_with(cluster: &Cluster, settings: &Value) {
     packages::get("pgbackrest", RequiredProgram::Pgbackrest).unwrap();
-    let mut cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
-    let repository = cluster.dir().join("backups");
-    std::fs::create_dir(&repository).unwrap();
-    RunAs::choose().unwrap().own(&repository).unwrap();
-    let backup = json!({"repository": repository, "options": {"compress-type": "none"}});
-    for node in &mut cluster.nodes {
-        node.edit(&json!({"bootstrap": {"dcs": {"backup": backup}}})).unwrap();
+    // A drill waits until Postgres ends the segment.
+    let quick = json!({"postgresql": {"parameters": {"archive_timeout": "2s"}}});
+    for node in &cluster.nodes {
+        if settings.get("drill").is_some() {
+            node.edit(&json!({"bootstrap": {"dcs": quick}})).unwrap();
+        }
+        node.edit(&json!({"bootstrap": {"dcs": settings}})).unwrap();
         node.start().unwrap();
     }
     cluster.wait_healthy(PATIENCE).await.unwrap();
+}
+
+/// The section `backup` for a repository in this directory.
+pub fn in_directory(repository: &Path) -> Value {
+    json!({"repository": repository, "options": {"compress-type": "lz4"}})
+}
+
+/// A cluster of two nodes that archives into a directory from its first start.
+pub async fn with_backups() -> (Cluster, PathBuf) {
+    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     (cluster, repository)
 }
 
-/// Waits until this node shows a backup.
-async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
+/// Waits until this node shows a backup, and nothing runs.
+pub async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
     let found = until(PATIENCE, "a first backup", async || {
         let state: Value = node.get("/backups").await?.json();
-        Ok(state["backups"].as_array().is_some_and(|all| !all.is_empty()).then_some(state))
+        let has_one = state["backups"].as_array().is_some_and(|all| !all.is_empty());
+        Ok((has_one && state["running"].is_null()).then_some(state))
     });
     cluster.explain(found.await).unwrap()
 }
 
-/// Reads the table `orders` of the copy, with the command that matriarchctl has printed.
-fn orders(printed: &str) -> String {
+/// Returns the present time as a target, in a second after the last commit and backup.
+pub async fn moment(leader: &ClusterNode) -> String {
+    let sql = "select (clock_timestamp() at time zone 'UTC')::text || '+00' from pg_sleep(1.1)";
+    leader.cell(sql).await.unwrap()
+}
+
+/// Runs a query in the copy, with the command that matriarchctl has printed.
+pub fn in_copy(printed: &str, sql: &str) -> String {
     let psql = printed.split("psql ").nth(1).unwrap().lines().next().unwrap().trim_end_matches('.');
     let mut command = Command::new("psql");
-    command.args(psql.split(' ')).args(["-d", "postgres", "-Atc", "select count(*) from orders"]);
+    command.args(psql.split(' ')).args(["-d", "postgres", "-Atc", sql]).current_dir("/");
     RunAs::choose().unwrap().apply(&mut command);
     let read = command.output().unwrap();
     String::from_utf8_lossy(&read.stdout).trim().to_owned() + &String::from_utf8_lossy(&read.stderr)
+}
+
+/// Restores a copy with these arguments, runs a query in it, and removes it.
+pub async fn restored(cluster: &Cluster, args: &[&str], sql: &str) -> String {
+    let answer = in_copy(&done(cluster, &[&["restore"], args].concat()).await, sql);
+    done(cluster, &["backup", "discard"]).await;
+    answer
+}
+
+/// Runs a shell script in a directory. Returns what it has printed.
+pub fn shell(directory: &Path, script: &str) -> String {
+    let ended = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+    assert!(ended.status.success(), "{script}: {ended:?}");
+    String::from_utf8_lossy(&ended.stdout).trim().to_owned()
+}
+
+/// Reads a number from the environment. Longer runs for the figures in the book set them.
+pub fn size_of_run(variable: &str, usual: u32) -> u32 {
+    std::env::var(variable).map_or(usual, |text| text.parse().unwrap())
 }
 
 #[tokio::test]
@@ -59,11 +127,11 @@ async fn wrong_settings_of_backups_are_named() {
     let (cluster, _) = with_backups().await;
     let leader = cluster.leader().await.unwrap();
     let wrong = json!({"backup": {"repository": "somewhere", "schedule": "at night"}});
-    let refused = leader.send("PATCH", "/config", &wrong).await.unwrap();
-    assert!(refused.status == 400 && refused.body.contains("0 2 * * *"), "{refused:?}");
+    let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
+    assert!(answer.status == 400 && answer.body.contains("0 2 * * *"), "{answer:?}");
     let wrong = json!({"postgresql": {"parameters": {"archive_mode": "off"}}});
-    let refused = leader.send("PATCH", "/config", &wrong).await.unwrap();
-    assert!(refused.status == 400 && refused.body.contains("archive_mode"), "{refused:?}");
+    let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
+    assert!(answer.status == 400 && answer.body.contains("archive_mode"), "{answer:?}");
 
     has_backup(&cluster, leader).await;
     cluster.patch_config(&json!({"backup": {"options": {"compres-level": "1"}}})).await.unwrap();
@@ -72,33 +140,6 @@ async fn wrong_settings_of_backups_are_named() {
         Ok((code == Some(1) && text.contains("invalid option 'compres-level'")).then_some(()))
     });
     cluster.explain(named.await).unwrap();
-}
-
-#[tokio::test]
-async fn a_new_leader_goes_on_with_the_schedule() {
-    let (cluster, repository) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
-
-    leader.kill();
-    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    // The new leader reads the same repository, and makes no second first backup.
-    let state = has_backup(&cluster, second).await;
-    assert_eq!(state["backups"].as_array().unwrap().len(), 1, "{state}");
-    let (code, text) = ctl(&cluster, &["backup", "run", "--incremental"]).await;
-    assert_eq!(code, Some(0), "{text}");
-    let (_, text) = ctl(&cluster, &["backup", "list"]).await;
-    assert!(text.contains("incr") && text.contains("One can restore"), "{text}");
-
-    // Damage one file of the repository.
-    let damaged = Command::new("sh")
-        .args(["-c", "f=$(find \"$0\"/backup -path '*/base/*' -size +8k | head -n 1); printf x | dd of=\"$f\" bs=1 seek=700 conv=notrunc"])
-        .arg(&repository)
-        .output()
-        .unwrap();
-    assert!(damaged.status.success(), "{damaged:?}");
-    let (code, text) = ctl(&cluster, &["backup", "verify"]).await;
-    assert!(code != Some(0) && text.contains("damaged"), "{text}");
 }
 
 /// The volume of the repository is mounted on the first leader only. The next one has never seen it,
@@ -115,11 +156,11 @@ async fn an_empty_mount_point_is_no_new_repository() {
     RunAs::choose().unwrap().own(&repository).unwrap();
 
     let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    let refused = until(PATIENCE, "the refusal", async || {
+    let refusal = until(PATIENCE, "the refusal", async || {
         let (code, text) = ctl(&cluster, &["backup", "check"]).await;
         Ok((code == Some(1) && text.contains("mount its volume")).then_some(()))
     });
-    cluster.explain(refused.await).unwrap();
+    cluster.explain(refusal.await).unwrap();
     assert!(std::fs::read_dir(&repository).unwrap().next().is_none(), "nothing is written there");
     let told = until(PATIENCE, "the alarm", async || {
         let metrics = second.get("/metrics").await?.body;
@@ -131,80 +172,15 @@ async fn an_empty_mount_point_is_no_new_repository() {
 
     move_directory(&repository, &cluster.dir().join("mount-point"));
     move_directory(&aside, &repository);
-    let (code, text) = ctl(&cluster, &["backup", "check"]).await;
-    assert_eq!(code, Some(0), "{text}");
+    done(&cluster, &["backup", "check"]).await;
+    // The new leader goes on with the schedule, and makes no second first backup.
     assert_eq!(has_backup(&cluster, second).await["backups"].as_array().unwrap().len(), 1);
+    done(&cluster, &["backup", "run", "--incremental"]).await;
+    let text = done(&cluster, &["backup", "list"]).await;
+    assert!(text.contains("incr") && text.contains("One can restore"), "{text}");
 }
 
 #[allow(clippy::disallowed_methods, reason = "mounts and unmounts a volume, in a throw-away cluster")]
 fn move_directory(from: &Path, to: &Path) {
     std::fs::rename(from, to).unwrap();
-}
-
-/// Creates a table with 42 orders. Returns a time at which it is there, at least a second ago.
-async fn with_orders(leader: &ClusterNode) -> String {
-    leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
-    let before = leader.cell(NOW).await.unwrap();
-    leader.sql("select pg_sleep(1.1)").await.unwrap();
-    before
-}
-
-/// A table is dropped, and can be read in a copy of the state before. The copy outlives the daemon
-/// that made it, and is removed on request.
-#[tokio::test]
-async fn a_dropped_table_is_read_from_a_copy() {
-    let (cluster, _) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
-    let before = with_orders(leader).await;
-    leader.sql("drop table orders").await.unwrap();
-    let (code, text) = ctl(&cluster, &["backup", "restore", "--to", &before]).await;
-    assert_eq!(code, Some(0), "{text}\n{}", cluster.report());
-    assert_eq!(orders(&text), "42");
-
-    leader.kill_coordinator();
-    leader.start().unwrap();
-    let served = until(PATIENCE, "the copy after the restart of the daemon", async || {
-        let (_, text) = ctl(&cluster, &["backup", "list"]).await;
-        Ok(Some(text).filter(|text| text.contains(" has a copy of ") && text.contains("psql -h")))
-    });
-    assert_eq!(orders(&cluster.explain(served.await).unwrap()), "42");
-    let (code, text) = ctl(&cluster, &["backup", "discard"]).await;
-    assert_eq!(code, Some(0), "{text}");
-    assert!(!leader.data().with_extension("backup").join("copy").exists());
-}
-
-/// The whole cluster goes back to the time before a table was dropped. The other member follows, and
-/// the later rows come back with `--undo`.
-#[tokio::test]
-async fn the_cluster_is_restored_and_the_later_data_come_back() {
-    let (cluster, _) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
-    let before = with_orders(leader).await;
-    leader.sql("drop table orders; create table later as select 7 as id").await.unwrap();
-
-    let (code, text) = ctl(&cluster, &["restore", "--accept", "--force"]).await;
-    assert!(code == Some(1) && text.contains("run matriarchctl restore --to TIME first"), "{text}");
-    let (code, text) = ctl(&cluster, &["restore", "--to", &before]).await;
-    assert_eq!(code, Some(0), "{text}\n{}", cluster.report());
-    assert_eq!(orders(&text), "42");
-    assert_eq!(leader.cell("select id from later").await.unwrap(), "7", "the cluster goes on");
-    let (code, text) = ctl(&cluster, &["restore", "--accept", "--force"]).await;
-    assert_eq!(code, Some(0), "{text}\n{}", cluster.report());
-    assert_eq!(leader.cell("select count(*) from orders").await.unwrap(), "42");
-    leader.sql("insert into orders values (43)").await.unwrap();
-    let healthy = cluster.wait_healthy(PATIENCE).await;
-    assert_eq!(cluster.explain(healthy).unwrap().name, leader.name);
-    let replica = cluster.nodes.iter().find(|node| node.name != leader.name).unwrap();
-    cluster.wait_answer(replica, "select count(*) from orders", "43", PATIENCE).await.unwrap();
-
-    let (code, text) = ctl(&cluster, &["restore", "--undo", "--force"]).await;
-    assert_eq!(code, Some(0), "{text}\n{}", cluster.report());
-    assert_eq!(leader.cell("select id from later").await.unwrap(), "7");
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
-    cluster.wait_answer(replica, "select id from later", "7", PATIENCE).await.unwrap();
-    // The archive goes on with the new timeline.
-    let (code, text) = ctl(&cluster, &["backup", "check"]).await;
-    assert_eq!(code, Some(0), "{text}");
 }

@@ -60,7 +60,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("backup list", "", 0),
     ("backup run", "", 1),
     ("backup verify", "", 1),
-    ("backup restore", "--to 2026-12-24", 1),
+    ("backup drill", "", 1),
     ("backup discard", "", 1),
     ("backup check", "", 1),
     ("restore", "--accept", 1),

@@ -13,6 +13,10 @@ use chaos::{SharedCluster, Spec};
 
 mod approvals;
 mod archive;
+mod backup_drills;
+mod backup_faults;
+mod backup_restores;
+mod backup_s3;
 mod backups;
 mod book_commands;
 mod bootstrap;

@@ -1,26 +1,20 @@
 //! Runs pgBackRest: writes its settings, reads its catalogue, starts its commands.
 
-use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use api::backups::BackupEntry;
 use config::{BackupConfig, Repository};
+use dcs::{Lsn, SystemId};
 use serde::Deserialize;
 
-use super::repository::Repositories;
-use crate::jobs::JobContext;
+use super::repository::{Repositories, newest, other_cluster};
+use super::tool::{CpuPriority, LONG, SHORT};
 use crate::os::program::{Output, Program, tail};
 use crate::postgres::{files, off_loop};
 use crate::settings::Settings;
 
-/// Time limit for reading the catalogue.
-const SHORT: Duration = Duration::from_secs(120);
-/// Time limit for a backup or a verification.
-const LONG: Duration = Duration::from_secs(24 * 3600);
 /// Status of `info`: the stanza does not exist, or its files are missing.
 const MISSING: [u32; 2] = [1, 3];
 /// Status of `info`: the stanza has no backup yet.
@@ -28,6 +22,8 @@ const EMPTY: u32 = 2;
 /// Time without an answer of the storage after which `info` tries again, in seconds. It tries four
 /// times, which must end within [`SHORT`].
 const IO_TIMEOUT: u32 = 20;
+/// How many damaged files are named, at most.
+const NAMED: usize = 10;
 /// pgBackRest only warns about an option that it does not know, and goes on without it.
 const IGNORED: &str = "configuration file contains ";
 
@@ -35,11 +31,10 @@ const IGNORED: &str = "configuration file contains ";
 #[derive(Clone)]
 pub(super) struct PgBackRest {
     file: PathBuf,
-    data_dir: PathBuf,
     stanza: String,
     password: Option<String>,
     /// The place of the backups.
-    pub(super) repository: String,
+    repository: String,
 }
 
 /// The part of `info --output=json` that we use.
@@ -50,7 +45,23 @@ struct Stanza {
     /// Each storage with its own status. That of the stanza only says "other" if it cannot be read.
     #[serde(default)]
     repo: Vec<StanzaRepository>,
+    /// The clusters that have used the stanza. Each major upgrade adds one.
+    #[serde(default)]
+    db: Vec<StanzaCluster>,
     status: StanzaStatus,
+}
+
+#[derive(Debug, Deserialize)]
+struct StanzaCluster {
+    id: u32,
+    #[serde(rename = "system-id", default)]
+    system_id: u64,
+}
+
+/// The last WAL segment or LSN of a backup.
+#[derive(Debug, Deserialize)]
+struct WalRange {
+    stop: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -71,6 +82,10 @@ struct StanzaBackup {
     kind: String,
     timestamp: BackupTimes,
     info: BackupSize,
+    database: StanzaCluster,
+    archive: WalRange,
+    #[serde(default)]
+    lsn: Option<WalRange>,
     #[serde(default)]
     error: Option<bool>,
 }
@@ -112,10 +127,6 @@ impl PgBackRest {
                 std::fs::read_to_string(&path).map_err(named)
             });
             let text = text.replace("{credentials}", &secrets.transpose()?.unwrap_or_default());
-            let folder = to.parent().unwrap_or(&to);
-            if !folder.is_dir() {
-                DirBuilder::new().mode(0o700).create(folder)?;
-            }
             if std::fs::read_to_string(&to).is_ok_and(|before| before == text) {
                 return Ok(false);
             }
@@ -125,12 +136,8 @@ impl PgBackRest {
         .context("writing the settings of pgBackRest")?;
         let password = settings.node.postgresql.superuser.password.as_ref();
         let password = password.map(|password| password.reveal().to_owned());
-        let data_dir = settings.paths.data_dir.clone();
-        let repository = match &backup.repository {
-            Repository::Directory(path) => path.display().to_string(),
-            Repository::S3 { bucket, path } => format!("s3://{bucket}{path}"),
-        };
-        let tool = Self { file, data_dir, stanza: settings.node.scope.clone(), password, repository };
+        let tool =
+            Self { file, stanza: backup.stanza.clone(), password, repository: backup.repository.to_string() };
         if is_new {
             let new = Self { file: draft, ..tool.clone() };
             new.check_settings().await?;
@@ -155,9 +162,13 @@ impl PgBackRest {
     }
 
     fn command(&self, command: &str) -> Program {
-        // Clients come first: the lowest priority for the CPU.
-        let program = Program::new("nice")
-            .args(["-n", "19", "pgbackrest"])
+        self.command_with(command, CpuPriority::Normal)
+    }
+
+    fn command_with(&self, command: &str, priority: CpuPriority) -> Program {
+        let program = priority
+            .nice()
+            .arg("pgbackrest")
             .arg(format!("--config={}", self.file.display()))
             .arg(format!("--stanza={}", self.stanza))
             .in_c_locale();
@@ -182,6 +193,7 @@ impl PgBackRest {
     pub(super) async fn catalogue(
         &self,
         known: &anyhow::Result<Repositories>,
+        cluster: SystemId,
     ) -> anyhow::Result<Vec<BackupEntry>> {
         let found = match self.read_stanza().await? {
             Some(found) => found,
@@ -200,7 +212,14 @@ impl PgBackRest {
             let why = &of_storage.unwrap_or(&found.status).message;
             bail!("the storage of the backups cannot be reached or read: {why}");
         }
-        let backups: Vec<BackupEntry> = found.backup.into_iter().map(StanzaBackup::entry).collect();
+        let owner = found.db.iter().max_by_key(|owner| owner.id);
+        if let Some(owner) = owner.filter(|owner| owner.system_id != cluster.0) {
+            return Err(other_cluster(&self.repository, &owner.system_id.to_string(), cluster));
+        }
+        // This version of Postgres cannot start a backup from before a major upgrade.
+        let is_own = |item: &StanzaBackup| owner.is_none_or(|owner| owner.id == item.database.id);
+        let backups: Vec<BackupEntry> =
+            found.backup.into_iter().filter(is_own).map(StanzaBackup::entry).collect();
         // While the store is down, the backups go on.
         if let Ok(known) = known {
             known.check(&self.repository, Some(newest(&backups)))?;
@@ -209,19 +228,9 @@ impl PgBackRest {
     }
 
     /// Makes a backup. `progress` receives the finished part, in percent.
-    pub(super) async fn backup(&self, kind: &str, mut progress: impl FnMut(f64)) -> anyhow::Result<()> {
-        let program = self
-            .command("backup")
-            .arg(format!("--type={kind}"))
-            .args(["--log-level-console=off", "--log-level-stderr=detail"]);
-        let output = program
-            .watch(LONG, |bytes| {
-                if let Some(percent) = percent(&String::from_utf8_lossy(bytes)) {
-                    progress(percent);
-                }
-            })
-            .await?;
-        succeeded(&output, "the backup")
+    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
+        let program = self.command_with("backup", CpuPriority::Lowest).arg(format!("--type={kind}"));
+        succeeded(&watched(program, progress).await?, "the backup")
     }
 
     /// Archives a WAL segment, and waits until it is in the repository.
@@ -229,38 +238,44 @@ impl PgBackRest {
         succeeded(&self.command("check").run(SHORT).await?, "the check of the archive")
     }
 
-    /// Restores the newest backup before the target into an empty directory.
-    pub(super) async fn restore(&self, to: &Path, kind: &str, target: &str) -> anyhow::Result<()> {
-        let tablespaces = to.with_extension("tablespaces");
+    /// Restores a backup into a directory, and its tablespaces into another. Keeps the files of an
+    /// earlier copy that are right.
+    pub(super) async fn restore(
+        &self,
+        label: &str,
+        (to, tablespaces): (&Path, &Path),
+        priority: CpuPriority,
+        progress: impl FnMut(f64),
+    ) -> anyhow::Result<()> {
         let program = self
-            .command("restore")
-            .arg(format!("--pg1-path={}", to.display()))
-            .args([
-                format!("--type={kind}"),
-                format!("--target={target}"),
-                "--target-action=pause".to_owned(),
-            ])
+            .command_with("restore", priority)
+            .args([format!("--set={label}"), format!("--pg1-path={}", to.display())])
+            // The caller writes the settings of the recovery.
+            .args(["--delta", "--target-timeline=current"])
             .arg(format!("--tablespace-map-all={}", tablespaces.display()));
-        succeeded(&program.run(LONG).await?, "the restore")
-    }
-
-    /// The parameter with which the copy fetches WAL.
-    pub(super) fn restore_command(&self) -> (&'static str, String) {
-        let (_, recovery) = config::archive_parameters(&self.data_dir, &self.stanza);
-        ("restore_command", recovery)
+        succeeded(&watched(program, progress).await?, "the restore")
     }
 
     /// Reads all files of the repository. Returns the damaged ones.
     pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
-        let output = self.command("verify").args(["--output=text", "--verbose"]).run(LONG).await?;
-        succeeded(&output, "the verification")?;
-        Ok(damages(&output.text()))
+        let program = self.command_with("verify", CpuPriority::Lowest);
+        let output =
+            program.args(["--output=text", "--verbose", "--log-level-console=info"]).run(LONG).await?;
+        let found = damages(&output.text());
+        if found.is_empty() {
+            succeeded(&output, "the verification")?;
+        }
+        Ok(found)
     }
 }
 
 impl StanzaBackup {
     fn entry(self) -> BackupEntry {
+        let timeline = self.archive.stop.and_then(|segment| u32::from_str_radix(segment.get(..8)?, 16).ok());
+        let lsn: Option<Lsn> = self.lsn.and_then(|range| range.stop?.parse().ok());
         BackupEntry {
+            timeline: timeline.unwrap_or(1),
+            lsn: lsn.unwrap_or_default().0,
             label: self.label,
             kind: self.kind,
             start: self.timestamp.start,
@@ -272,15 +287,17 @@ impl StanzaBackup {
     }
 }
 
+/// Runs a backup or a restore. `progress` receives the finished part, in percent.
+async fn watched(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
+    let program = program.args(["--log-level-console=off", "--log-level-stderr=detail"]);
+    let heard = |bytes: &[u8]| percent(&String::from_utf8_lossy(bytes)).into_iter().for_each(&mut progress);
+    Ok(program.watch(LONG, heard).await?)
+}
+
 /// Returns what pgBackRest has ignored in its settings.
 fn ignored(errors: &str) -> String {
     let lines = errors.lines().filter_map(|line| Some(line.split_once(IGNORED)?.1));
     lines.collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the end of the newest backup, in seconds since 1970. 0 if there is none.
-pub(super) fn newest(backups: &[BackupEntry]) -> u64 {
-    backups.iter().map(|backup| backup.stop).max().unwrap_or_default()
 }
 
 fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
@@ -293,60 +310,45 @@ fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
     bail!("{what} failed: {}", if errors.is_empty() { tail(text.as_bytes()) } else { errors.join("; ") })
 }
 
-/// Reads the report of `verify`: a line for each backup and archive, and below it the number of bad
-/// files.
-fn damages(report: &str) -> Vec<String> {
-    let lines: Vec<&str> = report.lines().map(str::trim).collect();
+/// Reads the output of `verify`. Its log names each bad file. Its report has a line for each backup and
+/// archive, and below it the number of bad files.
+fn damages(output: &str) -> Vec<String> {
+    let lines: Vec<&str> = output.lines().map(str::trim).collect();
     let is_bad = |counts: &str| {
         counts.split(", ").any(|count| count.rsplit_once(": ").is_some_and(|(_, number)| number != "0"))
     };
-    lines
+    let mut found: Vec<String> = lines
         .windows(2)
         .filter_map(|pair| <[&str; 2]>::try_from(pair).ok())
         .filter(|[_, counts]| counts.starts_with("missing: ") && is_bad(counts))
         .map(|[of, counts]| format!("{} ({counts})", of.split(", ").next().unwrap_or(of)))
-        .collect()
+        .collect();
+    // The log repeats the report.
+    found.sort();
+    found.dedup();
+    let words = [
+        "invalid checksum",
+        "invalid size",
+        "invalid result",
+        "file missing",
+        "manifest missing",
+        "may not be recoverable",
+    ];
+    let named =
+        lines.iter().filter_map(|line| Some(line.split_once("INFO: ").or(line.split_once("ERROR: "))?.1));
+    found.extend(
+        named.filter(|text| words.iter().any(|word| text.contains(word))).take(NAMED).map(str::to_owned),
+    );
+    if found.is_empty() && lines.contains(&"status: error") {
+        found.push(tail(output.as_bytes()));
+    }
+    found
 }
 
-/// Finds the last `12.34%` in the output of a backup.
+/// Finds the last `12.34%` in the output of a backup. Rounds it down, because each new value is published.
 fn percent(text: &str) -> Option<f64> {
     let before = text.rsplit_once('%')?.0;
-    before.rsplit([' ', '(']).next()?.parse().ok()
-}
-
-/// Returns why this server cannot be backed up yet. This ends without a change of the settings.
-///
-/// # Errors
-/// If the settings exclude backups.
-pub(super) async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> {
-    if context.settings.cluster.standby_cluster.is_some() {
-        return Ok(Some("this is a standby cluster: make the backups in the cluster that it follows"));
-    }
-    let asked = context.settings.postgres.parameters.get("archive_mode");
-    ensure!(
-        asked.is_none_or(|mode| config::quantity::boolean(mode) != Some(false)),
-        "there are no backups, because the settings have archive_mode: off; remove it from \
-         postgresql.parameters, and restart Postgres"
-    );
-    let sql = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('archive_mode')";
-    let rows = match &context.session {
-        Some(session) => session.simple(sql).await.unwrap_or_default(),
-        None => Vec::new(),
-    };
-    Ok(match rows.first().map(Vec::as_slice) {
-        Some([Some(recovers), Some(mode)]) if recovers == "f" => {
-            (mode == "off").then_some("archive_mode is off: restart Postgres first (matriarchctl restart)")
-        }
-        _ => Some("Postgres does not take writes yet: try again in a minute"),
-    })
-}
-
-/// Returns when the last WAL segment was archived, in seconds since 1970.
-pub(super) async fn last_archived(context: &JobContext) -> Option<u64> {
-    let sql =
-        "SELECT pg_catalog.date_part('epoch', last_archived_time)::int8 FROM pg_catalog.pg_stat_archiver";
-    let rows = context.session.as_ref()?.simple(sql).await.ok()?;
-    rows.first()?.first()?.as_ref()?.parse().ok()
+    before.rsplit([' ', '(']).next()?.parse().ok().map(f64::floor)
 }
 
 /// Returns the settings. The file of the operator with the keys of the storage is added later.
@@ -376,7 +378,7 @@ fn text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
     lines.extend(backup.options.iter().map(|(name, value)| format!("{name}={value}")));
     lines.push("{credentials}".to_owned());
     let postgresql = &settings.node.postgresql;
-    lines.push(format!("[{}]", settings.node.scope));
+    lines.push(format!("[{}]", backup.stanza));
     lines.push(format!("pg1-path={}", settings.paths.data_dir.display()));
     lines.push(format!("pg1-port={}", settings.server.port));
     lines.push(format!("pg1-user={}", postgresql.superuser.username));
@@ -412,7 +414,7 @@ mod tests {
     fn progress_is_the_last_percentage() {
         let text =
             "P00 DETAIL: backup file /d/base/1 (8KB, 12.5%) checksum a\nbackup file /d/base/2 (8KB, 99.01%)";
-        assert_eq!(percent(text), Some(99.01));
+        assert_eq!(percent(text), Some(99.0));
         assert_eq!(percent("no number here %"), None);
     }
 }

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use dcs::Dcs;
+use api::backups::BackupEntry;
+use dcs::{Dcs, RecordKey, SystemId};
 
 use crate::jobs::JobContext;
 
@@ -27,7 +28,11 @@ impl Repositories {
     /// # Errors
     /// If the store does not answer, or the record is damaged.
     pub async fn read(dcs: &Dcs) -> anyhow::Result<Self> {
-        match dcs.read_repositories().await.context("reading where this cluster has made backups")? {
+        match dcs
+            .read_backup_record(&RecordKey::Repositories)
+            .await
+            .context("reading where this cluster has made backups")?
+        {
             Some(text) => Self::parse(&text),
             None => Ok(Self::default()),
         }
@@ -61,13 +66,24 @@ impl Repositories {
         if self.0.insert(repository.to_owned(), newest) == Some(newest) {
             return Ok(());
         }
-        let held = context.lease.state.borrow().leading().context("this node does not lead any more")?;
-        let text = serde_json::to_string(&self.0)?;
-        let written = context.dcs.write_repositories(text, held.epoch).await;
-        let written = written.context("writing where this cluster has made backups")?;
-        anyhow::ensure!(written, "another node leads, and writes where this cluster has made backups");
-        Ok(())
+        let written =
+            context.write_backup_record(&RecordKey::Repositories, serde_json::to_string(&self.0)?).await;
+        written.context("writing where this cluster has made backups")
     }
+}
+
+/// Returns the end of the newest backup, in seconds since 1970. 0 if there is none.
+pub(super) fn newest(backups: &[BackupEntry]) -> u64 {
+    backups.iter().map(|backup| backup.stop).max().unwrap_or_default()
+}
+
+/// Returns the error for a repository that has the backups of the cluster with the system identifier
+/// `theirs`.
+pub(super) fn other_cluster(repository: &str, theirs: &str, ours: SystemId) -> anyhow::Error {
+    anyhow::anyhow!(
+        "{repository} has the backups of another cluster (system identifier {theirs}, and this one has {ours}), so it \
+         is not used: set backup.repository or backup.stanza to a new place"
+    )
 }
 
 #[cfg(test)]

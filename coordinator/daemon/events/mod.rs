@@ -43,6 +43,8 @@ struct LocalState {
     ttl: Duration,
     /// Why the last backup or verification failed. Empty if it succeeded.
     backup_error: String,
+    /// The end of the last drill in seconds since 1970, and its problems, if it failed on this node.
+    failed_drill: Option<(u64, String)>,
     /// Work that fails repeatedly, with its cause and what a person can do.
     problems: BTreeMap<String, (String, String)>,
 }
@@ -68,6 +70,9 @@ impl LocalState {
             timeline: server.and_then(|server| server.timeline).unwrap_or_default(),
             ttl: status.ttl,
             backup_error: status.backups.error.clone(),
+            failed_drill: (status.backups.drill.as_ref())
+                .filter(|drill| drill.member == status.name.as_str() && !drill.problems.is_empty())
+                .map(|drill| (drill.ended, drill.problems.join("; "))),
             problems: status.retrying.iter().map(problem).collect(),
         }
     }

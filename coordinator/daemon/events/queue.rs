@@ -96,6 +96,9 @@ struct ReportedState {
     timeline: Timeline,
     members: BTreeSet<NodeName>,
     backup_failed: bool,
+    /// The end of the last failed drill, in seconds since 1970.
+    #[serde(default)]
+    failed_drill: u64,
     problems: BTreeSet<String>,
     approvals: BTreeSet<String>,
 }
@@ -144,6 +147,7 @@ impl EventQueue {
         }
         news.extend(self.approvals(me, waiting));
         news.extend(self.backup(&local.backup_error));
+        news.extend(local.failed_drill.as_ref().and_then(|(ended, why)| self.drill(*ended, why)));
         news.extend(self.problems(me, &local.problems));
         for NewEvent { kind, key, text, details } in news {
             let event = ClusterEvent {
@@ -297,6 +301,13 @@ impl EventQueue {
                 text,
                 json!({"reason": error}),
             )
+        })
+    }
+
+    fn drill(&mut self, ended: u64, why: &str) -> Option<NewEvent> {
+        (std::mem::replace(&mut self.told.failed_drill, ended) != ended).then(|| {
+            let text = format!("The restore drill of {} failed: {why}", self.scope);
+            NewEvent::new("drill_failed", ended.to_string(), text, json!({"reason": why}))
         })
     }
 

@@ -344,7 +344,7 @@ pub(super) fn archiver(paths: &Paths, command: &str, segment: &str) -> Program {
 
 /// Creates an archive or restore command as Postgres runs it: with a shell, in the data directory.
 /// This is the operator's own text. No other commands use a shell.
-fn shell(paths: &Paths, command: &str, segment: &str, place: &str) -> Program {
+pub fn shell(paths: &Paths, command: &str, segment: &str, place: &str) -> Program {
     let mut text = String::new();
     let mut chars = command.chars();
     while let Some(char) = chars.next() {

@@ -18,7 +18,7 @@ pub use evidence::record_in_store;
 use std::sync::Arc;
 
 use coordinator::{Job, JobOutcome, Task, Upstream};
-use dcs::{ClusterView, Dcs, Moment};
+use dcs::{ClusterView, Dcs, Moment, RecordKey};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -57,6 +57,19 @@ pub struct JobContext {
     pub replacement: Option<Replacement>,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
+}
+
+impl JobContext {
+    /// Writes a record about the backups, while this node is the leader.
+    ///
+    /// # Errors
+    /// If the store does not answer, or this node does not lead any more.
+    pub async fn write_backup_record(&self, place: &RecordKey, text: String) -> anyhow::Result<()> {
+        let held = self.lease.state.borrow().leading();
+        let epoch = held.ok_or_else(|| anyhow::anyhow!("this node does not lead any more"))?.epoch;
+        anyhow::ensure!(self.dcs.write_backup_record(place, text, epoch).await?, "another node leads");
+        Ok(())
+    }
 }
 
 /// The state of the server after a job.

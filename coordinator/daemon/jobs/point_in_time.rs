@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::audit::AuditEvent;
+use api::backups::BackupEntry;
 use coordinator::{RemovalReason, StopMode};
-use dcs::Lsn;
+use dcs::{Dcs, Lsn, RecordKey, TimelineClaim};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::data_dir;
@@ -17,7 +19,8 @@ use crate::data_dir::{LockAttempt, restore};
 use crate::jobs::initdb_clone::{KILL, PATIENCE, leadership, request, turn, with_cluster_lock};
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
-use crate::postgres::{Paths, controldata, files, off_loop, paths, process};
+use crate::postgres::query::{PostgresSession, SessionTimeouts};
+use crate::postgres::{Paths, controldata, files, off_loop, paths, process, replication};
 use crate::settings::Settings;
 
 /// Time to wait for the server of the copy to stop.
@@ -32,20 +35,85 @@ pub enum Replacement {
     Former,
 }
 
+/// How many restores the store remembers.
+const RESTORES: usize = 20;
+
+/// A timeline and the timelines before it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// The number of the timeline.
+    pub timeline: u32,
+    /// Each earlier timeline with the LSN at which it was left, oldest first.
+    pub switches: Vec<(u32, u64)>,
+}
+
+impl Ancestry {
+    /// Reads the timeline of the local primary, and its history file.
+    ///
+    /// # Errors
+    /// If Postgres is no primary, or the file cannot be read.
+    pub async fn of_primary(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Self> {
+        let look = session.look().await?;
+        ensure!(!look.in_recovery, "Postgres does not take writes");
+        let (wal, timeline) = (paths.wal(), look.timeline);
+        let history = off_loop(move || replication::local_history(&wal, timeline)).await;
+        let history = history.context("reading the timeline history")?.unwrap_or_default();
+        let switches = history.iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
+        Ok(Self { timeline: timeline.0, switches })
+    }
+
+    /// Returns true if a recovery from this backup can reach the timeline.
+    pub fn contains(&self, backup: &BackupEntry) -> bool {
+        let passes = |(timeline, end): &(u32, u64)| *timeline == backup.timeline && *end >= backup.lsn;
+        self.timeline == backup.timeline || self.switches.iter().any(passes)
+    }
+}
+
+/// A restore of the cluster. The archive alone does not say which timeline was in use at a time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastRestore {
+    /// The timeline until then.
+    pub before: Ancestry,
+    /// The last time that can be restored on it, in seconds since 1970.
+    pub stopped: u64,
+    /// From when the other data were in use, in seconds since 1970. 0 if that is not known.
+    pub resumed: u64,
+}
+
+/// Reads the restores of the cluster, oldest first.
+///
+/// # Errors
+/// If the store does not answer, or the record is damaged.
+pub async fn past_restores(dcs: &Dcs) -> anyhow::Result<Vec<PastRestore>> {
+    let text = dcs.read_backup_record(&RecordKey::Restores).await.context("reading the past restores")?;
+    let read = text.map_or_else(|| Ok(Vec::new()), |text| serde_json::from_str(&text));
+    read.context("the record matriarch/restores in the store is damaged: delete it")
+}
+
+async fn write_restores(context: &JobContext, restores: &[PastRestore]) -> anyhow::Result<()> {
+    let last = restores.get(restores.len().saturating_sub(RESTORES)..).unwrap_or_default();
+    let written = context.write_backup_record(&RecordKey::Restores, serde_json::to_string(last)?).await;
+    written.context("noting the restore in the store")
+}
+
+fn now() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
+}
+
 /// The directory of the copy that was restored from a backup.
 pub fn copy(settings: &Settings) -> Paths {
-    let folder = config::pgbackrest_file(&settings.paths.data_dir).with_file_name("copy");
+    let folder = config::backup_folder(&settings.paths.data_dir).join("copy");
     Paths { data_dir: folder, config_dir: None, ..settings.paths.clone() }
 }
 
 /// The file that says what the copy is. It exists as long as the copy.
-pub fn note(copy: &Paths) -> PathBuf {
-    copy.data_dir.with_extension("json")
+pub fn note(settings: &Settings) -> PathBuf {
+    config::backup_folder(&settings.paths.data_dir).join("copy.json")
 }
 
 /// The file with the name of the quarantine entry that has the data from before the last restore.
 fn former(settings: &Settings) -> PathBuf {
-    config::pgbackrest_file(&settings.paths.data_dir).with_file_name("former")
+    config::backup_folder(&settings.paths.data_dir).join("former")
 }
 
 /// Replaces the data directory, and starts the server as a standby.
@@ -97,7 +165,9 @@ async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) 
     })
     .await?;
     data_dir::reached("restore-checked");
-    archive_last(context).await;
+    let mut restores = past_restores(&context.dcs).await?;
+    restores.push(archive_last(context).await?);
+    write_restores(context, &restores).await?;
     start_stop::checkpoint(context).await?;
     // The evidence must be fresh when the server has stopped.
     let asked = asked().await?;
@@ -115,15 +185,26 @@ async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) 
     let aside = restored?;
     let (file, name) = (former(settings), aside.file_name().unwrap_or_default().to_owned());
     off_loop(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
+    restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = now() + 1);
+    if let Err(error) = write_restores(context, &restores).await {
+        tracing::warn!("{error:#}");
+    }
     Ok(aside)
 }
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
-async fn archive_last(context: &JobContext) {
-    let Some(session) = &context.session else { return };
-    if let Err(error) = session.simple("SELECT pg_catalog.pg_switch_wal()").await {
-        tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
+async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
+    let terms = SessionTimeouts { deadline: STOP, statement_timeout: STOP };
+    let session = PostgresSession::open(&context.settings.local(), terms).await?;
+    let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
+    let stopped = now();
+    // A recovery must see a commit after its target to stop there.
+    for sql in ["SET synchronous_commit = local", "SELECT txid_current()", "SELECT pg_switch_wal()"] {
+        if let Err(error) = session.simple(sql).await {
+            tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
+        }
     }
+    Ok(PastRestore { before, stopped, resumed: 0 })
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
@@ -133,20 +214,26 @@ async fn admit(context: &JobContext, mut stopped: watch::Receiver<bool>) -> anyh
     let waited = tokio::time::timeout(STOP, stopped.wait_for(|stopped| *stopped)).await;
     waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
     let control = controldata::read(&there).await?;
-    let used = context.view.timeline().max(context.view.claim);
-    ensure!(
-        control.timeline > used,
-        "the cluster has had a new leader since this copy was made: discard it, and restore again"
-    );
-    let (data, quarantine) = (there.data_dir.clone(), settings.node.matriarch.quarantine_dir.clone());
+    let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
+    ensure!(control.timeline > context.view.timeline().max(context.view.claim), outdated);
+    let data = there.data_dir.clone();
+    let links = off_loop(move || paths::outside_links(&data)).await?;
+    ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
+    // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
+    let claim = TimelineClaim { after: context.view.claimed, timeline: control.timeline };
+    ensure!(context.lease.claim(claim).await?, outdated);
+    let (data, quarantine) = (there.data_dir, settings.node.matriarch.quarantine_dir.clone());
+    let (live, note) = (settings.paths.data_dir.clone(), note(settings));
     off_loop(move || {
-        if !paths::outside_links(&data)?.is_empty() {
-            let why = "a cluster with tablespaces cannot be restored this way: see the runbook";
-            return Err(std::io::Error::other(why));
-        }
+        // The settings from ALTER SYSTEM stay as they are now, like all other settings.
+        let altered = match std::fs::read(live.join("postgresql.auto.conf")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        files::write(&data.join("postgresql.auto.conf"), &altered, files::mode_for(&live))?;
         let entry = data_dir::admit(&quarantine, &data, "it replaces the data of the cluster");
         let entry = entry.map_err(std::io::Error::other)?;
-        files::remove(&note(&there))?;
+        files::remove(&note)?;
         Ok(entry)
     })
     .await

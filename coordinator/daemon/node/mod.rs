@@ -256,10 +256,10 @@ impl Node {
                 let context = self.context();
                 self.postgres.statistics.begin(context);
             }
-            () = self.postgres.backups.due() => {
+            is_due = self.postgres.backups.due() => if is_due {
                 let context = self.context();
                 self.postgres.backups.begin(context, &self.retries);
-            }
+            },
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.rewritten(),
             quarantine_task = self.quarantine_worker.next() => {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::backups::RestoreRequest;
 use api::command::{CommandReply, PendingCommand, RestCommand};
 use config::{NodeName, SettingsRole, StoreConfig, SynchronousMode};
 use coordinator::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
@@ -80,7 +81,13 @@ impl Node {
                     Err(why) => CommandReply::text(409, why),
                 }
             }
-            RestCommand::Backup { work, to } => self.backup(&work, to),
+            RestCommand::Backup { work, restore } => {
+                let reply = self.backup(&work, restore);
+                // The client asks for the state next, and must not get that from before its request.
+                let backups = self.postgres.backups.state();
+                self.publisher.status.send_modify(|status| Arc::make_mut(status).backups = backups);
+                reply
+            }
             RestCommand::LeaveRunning => {
                 self.lengthen_lease().await;
                 self.end(RequestedAction::LeaveRunning);
@@ -105,6 +112,7 @@ impl Node {
             "accept" => Replacement::Copy(self.postgres.backups.hand_over()?),
             _ => Replacement::Former,
         };
+        self.postgres.backups.interrupt();
         let timeout = None;
         let wish = RequestedAction::Restart {
             role: None,
@@ -116,7 +124,7 @@ impl Node {
         Ok((wish, replacement))
     }
 
-    fn backup(&mut self, work: &str, to: Option<String>) -> CommandReply {
+    fn backup(&mut self, work: &str, restore: RestoreRequest) -> CommandReply {
         if work == "discard" {
             self.postgres.backups.discard_copy(self.config.settings.clone());
             return CommandReply::text(202, "the copy is removed");
@@ -130,26 +138,19 @@ impl Node {
         if self.lease.state.borrow().leading().is_none() {
             return CommandReply::text(409, "only the leader makes backups: ask it");
         }
-        let begun = match (work, to) {
-            ("restore", Some(to)) => {
-                let settings = self.config.settings.clone();
-                self.postgres.backups.restore_copy(settings, backup, to)
-            }
-            ("restore", None) => return CommandReply::text(400, "to is missing: a time or an LSN"),
-            _ => match BackupWork::read(work) {
-                Some(work) => self.postgres.backups.request(work),
-                None => {
-                    return CommandReply::text(
-                        400,
-                        "work should be full, incr, verify, check, restore or discard",
-                    );
-                }
-            },
+        let begun = if work == "restore" {
+            let timeline = self.postgres.instance.look().map(|(_, look)| look.timeline);
+            let context = self.context();
+            self.postgres.backups.restore_copy((&context, timeline), backup, restore)
+        } else if let Some(work) = BackupWork::read(work) {
+            self.postgres.backups.request(work).map_err(|why| CommandReply::text(409, why))
+        } else {
+            Err(CommandReply::text(
+                400,
+                "work should be full, incr, verify, check, drill, restore, discard, accept or undo",
+            ))
         };
-        match begun {
-            Ok(()) => CommandReply::text(202, "it begins: GET /backups says how far it is"),
-            Err(why) => CommandReply::text(409, why),
-        }
+        begun.err().unwrap_or_else(|| CommandReply::text(202, "it begins: GET /backups says how far it is"))
     }
 
     /// Moves the leader key to a longer lease, because the next daemon could not start within a short

@@ -27,7 +27,10 @@ const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat
      pg_catalog.current_setting('max_connections')::int \
      - pg_catalog.current_setting('superuser_reserved_connections')::int, \
      pg_catalog.sum(blks_hit)::int8, pg_catalog.sum(blks_read)::int8, \
-     (SELECT pg_catalog.count(*) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready') \
+     (SELECT pg_catalog.count(*) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready'), \
+     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')), \
+     CASE WHEN NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('archive_mode') <> 'off' \
+     THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END \
      FROM pg_catalog.pg_stat_database";
 /// The WAL that each slot keeps.
 const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
@@ -116,6 +119,8 @@ async fn server(session: &PostgresSession, read: &mut Statistics) -> Result<(), 
         read.blocks_hit = number(row.get(2));
         read.blocks_read = number(row.get(3));
         read.unarchived = number(row.get(4));
+        let segment = number(row.get(5)).max(1);
+        read.unarchived_bytes = read.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
     }
     let slots = session.simple(SLOTS).await?.into_iter();
     read.slots = slots.filter_map(|row| Some((row.first()?.clone()?, number(row.get(1))))).collect();

@@ -132,7 +132,7 @@ async fn request_promotion(
 
 /// Content of a history file that only reserves a number. Postgres does not follow it, because it
 /// does not name the current timeline as an ancestor.
-const MARK: &str = "# reserved for a promotion by matriarch\n";
+pub const MARK: &str = "# reserved for a promotion by matriarch\n";
 /// Maximum number of reserved timelines. A longer history must be an error.
 const MOST: u32 = 1000;
 

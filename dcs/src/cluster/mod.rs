@@ -217,25 +217,30 @@ impl Dcs {
         Ok(self.commit(&txn).await?.held)
     }
 
-    /// Reads where this cluster has made backups. `None` if there is no such record. The read is
+    /// Reads a record about the backups of Postgres. `None` if there is no such record. The read is
     /// linearizable.
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn read_repositories(&self) -> Result<Option<String>, StoreError> {
-        let read = Txn { read: Some(self.path(&RecordKey::Repositories)), ..Txn::default() };
+    pub async fn read_backup_record(&self, place: &RecordKey) -> Result<Option<String>, StoreError> {
+        let read = Txn { read: Some(self.path(place)), ..Txn::default() };
         Ok(self.commit(&read).await?.record.map(|record| record.value))
     }
 
-    /// Writes where this cluster has made backups. Guard: the leader key has this epoch, so that an
+    /// Writes a record about the backups of Postgres. Guard: the leader key has this epoch, so that an
     /// old leader cannot write it. Returns `false` otherwise.
     ///
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
-    pub async fn write_repositories(&self, value: String, epoch: Epoch) -> Result<bool, StoreError> {
+    pub async fn write_backup_record(
+        &self,
+        place: &RecordKey,
+        value: String,
+        epoch: Epoch,
+    ) -> Result<bool, StoreError> {
         let txn = Txn {
             when: vec![Condition::Created(self.path(&RecordKey::Leader), epoch.0)],
-            then: vec![put(self.path(&RecordKey::Repositories), value)],
+            then: vec![put(self.path(place), value)],
             read: None,
         };
         Ok(self.commit(&txn).await?.held)

@@ -34,7 +34,10 @@ pub(crate) fn view<'a>(
     for record in records {
         let value = record.value.as_str();
         match keys.place(&record.key) {
-            None | Some(RecordKey::Turn | RecordKey::Repositories) => {}
+            None
+            | Some(
+                RecordKey::Turn | RecordKey::Repositories | RecordKey::BackupResults | RecordKey::Restores,
+            ) => {}
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
             Some(RecordKey::Claim) => (view.claim, view.claimed) = (claim(value), Revision(record.modified)),

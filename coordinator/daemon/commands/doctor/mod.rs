@@ -1,6 +1,7 @@
 //! `matriarch doctor`: checks if a daemon with this configuration can work on this host. It prints
 //! one line for each check, with advice. It changes nothing.
 
+mod backups;
 mod cluster;
 
 use std::fmt;
@@ -107,6 +108,7 @@ async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding
     findings.extend(cluster::members(&settings.node, view.as_ref()).await);
     findings.extend(logins(&settings).await);
     findings.extend(cluster::archiving(&settings).await);
+    findings.extend(backups::examine(&settings, view.as_ref()).await);
     findings.extend(ports(&settings, daemon));
     findings.push(clock());
     findings

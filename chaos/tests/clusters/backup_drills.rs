@@ -1,0 +1,152 @@
+//! Tests restore drills, and that a drill or a verification finds each kind of damaged backup.
+
+use std::process::Command;
+use std::time::Duration;
+
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use serde_json::{Value, json};
+
+use crate::backups::{PATIENCE, directory, done, has_backup, in_directory, refused, shell, start_with};
+
+const DRILL: &[&str] = &["backup", "drill"];
+const VERIFY: &[&str] = &["backup", "verify"];
+
+async fn metric(node: &ClusterNode, name: &str) -> f64 {
+    let page = node.get("/metrics").await.unwrap().body;
+    let line = page.lines().find(|line| line.starts_with(&format!("{name}{{")));
+    line.unwrap_or_else(|| panic!("{name}: {page}")).rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+fn doctor(cluster: &Cluster, node: &ClusterNode) -> String {
+    let mut command = Command::new(cluster.binary("matriarch"));
+    RunAs::choose().unwrap().apply(command.arg("doctor").arg(node.file()).current_dir(&node.dir));
+    String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned()
+}
+
+/// Changes the settings, and waits until the leader uses them.
+pub async fn change_settings(cluster: &Cluster, leader: &ClusterNode, mut patch: Value) {
+    let mark = fastrand::u32(1000..1_000_000).to_string();
+    patch["postgresql"] = json!({"parameters": {"log_temp_files": mark}});
+    cluster.patch_config(&patch).await.unwrap();
+    let sql = "select setting from pg_settings where name = 'log_temp_files'";
+    cluster.wait_answer(leader, sql, &mark, PATIENCE).await.unwrap();
+}
+
+/// The first drill runs by itself. A drill with checks passes under writes. One that fails is told in
+/// all ways, also by the next leader.
+#[tokio::test]
+async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
+    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let (repository, scratch) = (directory(&cluster, "backups"), directory(&cluster, "scratch"));
+    let drill = json!({"schedule": "0 0 29 2 *", "directory": scratch, "amcheck": false});
+    let tell = format!("sh -c 'cat >> {}/events'", repository.display());
+    let settings =
+        json!({"backup": in_directory(&repository), "drill": drill, "matriarch": {"event_command": tell}});
+    start_with(&cluster, &settings).await;
+    let leader = cluster.leader().await.unwrap();
+    let first = until(PATIENCE, "the first drill", async || {
+        let state = leader.get("/backups").await?.json();
+        Ok((state["drill"].is_object() && state["running"].is_null()).then_some(state))
+    });
+    let first = cluster.explain(first.await).unwrap();
+    assert_eq!(first["drill"]["problems"], json!([]));
+    assert!(first["next_drill_at"].as_u64() > first["good_drill_at"].as_u64(), "{first}");
+
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    leader.sql("create table orders as select i as id, now() as at, i / 7.0::float8 as t from generate_series(1, 42) i").await.unwrap();
+    let queries = json!({"select count(*), max(id) from public.orders": "42|42", "select true from orders limit 1": true});
+    let checks = json!({"amcheck": true, "queries": queries, "row_counts": ["writes"], "checksums": ["public.orders"]});
+    change_settings(&cluster, leader, json!({"drill": checks})).await;
+    let text = done(&cluster, DRILL).await;
+    println!("{text}");
+    assert_eq!(text.matches("passed: ").count(), 6, "{text}");
+    assert!(
+        text.contains("42 rows as in the cluster, the same checksum") && text.contains("pg_amcheck found no")
+    );
+    workload.stop().await;
+    assert!(metric(leader, "matriarch_drill_restore_seconds").await > 0.0);
+    assert!(doctor(&cluster, leader).contains("a restore drill has passed"));
+
+    change_settings(&cluster, leader, json!({"drill": {"max_size": "1MB"}})).await;
+    refused(&cluster, DRILL, "drill.max_size is 1 MB").await;
+    change_settings(&cluster, leader, json!({"drill": {"max_size": null}})).await;
+    // The catalog says that the index has the opposite order. An unlogged table is empty after a restore.
+    leader.sql("create index bad on orders (id); update pg_index set indoption = '1' where indexrelid = 'bad'::regclass").await.unwrap();
+    leader.sql("insert into orders values (0); create unlogged table writes2 as select 1").await.unwrap();
+    change_settings(&cluster, leader, json!({"drill": {"row_counts": ["writes2"]}})).await;
+    let text = refused(&cluster, DRILL, "did not answer \"42|42\"").await;
+    assert!(text.contains("pg_amcheck failed") && text.contains("writes2 has 0 rows in the copy"), "{text}");
+    assert_eq!(shell(&scratch, "ls"), "");
+    assert!(doctor(&cluster, leader).contains("the last restore drill failed: writes2"));
+    let told = until(PATIENCE, "the event", async || {
+        let events = std::fs::read_to_string(repository.join("events"))?;
+        Ok(events
+            .lines()
+            .any(|line| line.contains("\"drill_failed\"") && line.contains("writes2"))
+            .then_some(()))
+    });
+    cluster.explain(told.await).unwrap();
+
+    leader.kill();
+    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    has_backup(&cluster, second).await;
+    assert!(metric(second, "matriarch_drill_failed").await > 0.0);
+    assert!(metric(second, "matriarch_last_good_drill_time").await > 0.0);
+}
+
+/// Each damage is made in the repository, named, and repaired again.
+#[tokio::test]
+async fn damaged_backups_are_found_and_named() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let other = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let (repository, theirs) = (directory(&cluster, "backups"), directory(&other, "backups"));
+    let ours = json!({"backup": in_directory(&repository), "drill": {"amcheck": false}});
+    let foreign = json!({"backup": in_directory(&theirs)});
+    tokio::join!(start_with(&cluster, &ours), start_with(&other, &foreign));
+    let leader = &cluster.nodes[0];
+    let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    has_backup(&other, &other.nodes[0]).await;
+    let backup = repository.join("backup/demo").join(&label);
+
+    shell(&backup, "cp -p pg_data/base/1/1259.lz4 ../../../saved");
+    let file = backup.join("pg_data/base/1/1259.lz4");
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[700] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    assert!(refused(&cluster, VERIFY, "base/1/1259").await.contains(&label));
+    refused(&cluster, DRILL, &format!("the backup {label} cannot be restored")).await;
+    std::fs::remove_file(&file).unwrap();
+    assert!(refused(&cluster, VERIFY, "base/1/1259").await.contains("missing"));
+    shell(&backup, "cp -p ../../../saved pg_data/base/1/1259.lz4");
+
+    let switch = "select pg_walfile_name(pg_create_restore_point('x')), pg_switch_wal()";
+    let kept = leader.cell(switch).await.unwrap();
+    leader.cell(switch).await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    let lost = shell(&repository, &format!("ls archive/demo/*/*/* | grep -A 1 {kept}- | tail -n 1"));
+    shell(&repository, &format!("mv {lost} saved"));
+    refused(&cluster, DRILL, &format!("ends in the segment {kept}, or the next segment is missing")).await;
+    shell(&repository, &format!("mv saved {lost}"));
+
+    shell(
+        &backup,
+        &format!("cd ..; mv {label} ../../saved; cp -a {}/backup/demo/2*F {label}", theirs.display()),
+    );
+    refused(&cluster, DRILL, &label).await;
+    shell(&backup, &format!("cd ..; rm -r {label}; mv ../../saved {label}"));
+    done(&cluster, VERIFY).await;
+    done(&cluster, DRILL).await;
+
+    change_settings(&cluster, leader, json!({"matriarch": {"min_free_space": "1000TB"}})).await;
+    refused(&cluster, &["restore", "--to", "latest"], "nothing was touched").await;
+    refused(&cluster, DRILL, "nothing was touched").await;
+    change_settings(
+        &cluster,
+        leader,
+        json!({"matriarch": {"min_free_space": null}, "backup": {"repository": theirs}}),
+    )
+    .await;
+    refused(&cluster, &["restore", "--to", "latest"], "has the backups of another cluster").await;
+    refused(&cluster, &["backup", "run"], "has the backups of another cluster").await;
+}

@@ -1,0 +1,115 @@
+//! Faults during a backup, a restore and a drill: killed daemons, a failover and a full storage.
+//! Nothing is lost, and the next run succeeds.
+
+use std::time::Duration;
+
+use chaos::cluster::disk::{self, FileSystem};
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, ClusterNode, Spec, until};
+use serde_json::{Value, json};
+
+use crate::backups::{
+    PATIENCE, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
+    start_with,
+};
+
+const ROWS: &str = "select count(*) from orders";
+
+/// Begins some work, as soon as the leader takes it.
+async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
+    let begun = until(PATIENCE, "the beginning of the work", async || {
+        Ok((leader.send("POST", "/backups", body).await?.status == 202).then_some(()))
+    });
+    cluster.explain(begun.await).unwrap();
+}
+
+/// The daemon of the leader is killed at random moments, and in the last rounds its whole host.
+/// `MATRIARCH_BACKUP_KILLS` sets the number of rounds, and `MATRIARCH_BACKUP_FAILOVERS` how many of
+/// them kill the host.
+#[tokio::test]
+async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
+    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
+    cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();
+    let (rounds, failovers) =
+        (size_of_run("MATRIARCH_BACKUP_KILLS", 3), size_of_run("MATRIARCH_BACKUP_FAILOVERS", 1));
+    let mut leader = cluster.leader().await.unwrap();
+    for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept"].into_iter().cycle()) {
+        has_backup(&cluster, leader).await;
+        leader.sql("insert into orders values (1)").await.unwrap();
+        cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), PATIENCE).await.unwrap();
+        let (mut later, mut longest) = (None, 4000);
+        if work == "accept" {
+            done(&cluster, &["restore", "--to", "latest"]).await;
+            leader.sql(&format!("create table later{round} as select 7 as id")).await.unwrap();
+            (later, longest) = (Some(moment(leader).await), 1500);
+        } else {
+            begin(&cluster, leader, &json!({"work": work, "to": "latest"})).await;
+        }
+        let (delay, kills_host) =
+            (Duration::from_millis(fastrand::u64(..longest)), round + failovers > rounds);
+        println!("round {round}: {work} is killed after {delay:?}, with its host: {kills_host}");
+        let accept = async {
+            if later.is_some() {
+                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": "accept"})).await;
+            }
+        };
+        tokio::join!(accept, async {
+            tokio::time::sleep(delay).await;
+            if kills_host { leader.kill() } else { leader.kill_coordinator() }
+        });
+        if kills_host {
+            cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+        }
+        leader.start().unwrap();
+        leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+        assert_eq!(leader.cell(ROWS).await.unwrap(), round.to_string());
+        has_backup(&cluster, leader).await;
+        // It fails if no copy was left.
+        ctl(&cluster, &["backup", "discard"]).await;
+        match (work, later) {
+            (_, Some(later)) => {
+                assert_eq!(restored(&cluster, &["--to", &later], &format!("table later{round}")).await, "7");
+            }
+            ("restore", _) => {
+                assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, round.to_string())
+            }
+            ("full", _) => drop(done(&cluster, &["backup", "run"]).await),
+            _ => drop(done(&cluster, &["backup", "drill"]).await),
+        }
+    }
+    done(&cluster, &["backup", "verify"]).await;
+    let left = shell(cluster.dir(), "find . -path '*.backup/*' -name PG_VERSION");
+    assert_eq!(left, "", "copies are left");
+}
+
+/// The storage of the backups is full. The old backup can still be restored, and nothing is missing
+/// when there is room again.
+#[tokio::test]
+async fn a_full_storage_loses_nothing() {
+    if let Err(why) = disk::works() {
+        return println!("skipped: {why:#}");
+    }
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let volume = cluster.dir().join("volume");
+    disk::make(&volume, FileSystem::Ext4, &RunAs::choose().unwrap()).await.unwrap();
+    let repository = directory(&cluster, "volume/backups");
+    let mut backup = in_directory(&repository);
+    backup["options"]["archive-timeout"] = json!("10");
+    start_with(&cluster, &json!({"backup": backup, "drill": {"amcheck": false, "max_loss": 5}})).await;
+    let leader = &cluster.nodes[0];
+    let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    let before = shell(&volume, "ls");
+    disk::fill(&volume).unwrap();
+    leader.sql("create table orders as select generate_series(1, 42)").await.unwrap();
+    refused(&cluster, &["backup", "drill"], "more than drill.max_loss would be lost").await;
+    refused(&cluster, &["backup", "run"], "the backup failed").await;
+    assert_eq!(restored(&cluster, &["--backup", &label], "select 1").await, "1");
+
+    for name in shell(&volume, "ls").lines().filter(|name| !before.contains(name)) {
+        std::fs::remove_file(volume.join(name)).unwrap();
+    }
+    assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, "42");
+    done(&cluster, &["backup", "run"]).await;
+}

@@ -1,0 +1,264 @@
+//! Tests `matriarchctl restore` on a running cluster, and measures it.
+
+use std::time::Duration;
+
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use dcs::Moment;
+use serde_json::json;
+
+use crate::backups::{
+    PATIENCE, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
+    size_of_run, start_with, with_backups,
+};
+
+const ORDERS: &str = "select count(*) from orders";
+
+/// Kills a leader that has not archived its last segments. The next leader skips timeline numbers,
+/// as if other members had died during their promotion.
+async fn fail_over_with_gaps<'a>(cluster: &'a Cluster, first: &ClusterNode) -> &'a ClusterNode {
+    first.sql("alter system set archive_command = 'false'").await.unwrap();
+    first.sql("select pg_reload_conf(), pg_sleep(0.2)").await.unwrap();
+    first.sql("create table orders (id int)").await.unwrap();
+    for _ in 0..3 {
+        first.sql("insert into orders select generate_series(1, 14); select pg_switch_wal()").await.unwrap();
+    }
+    first.sql("create table replicated ()").await.unwrap();
+    let replica = cluster.others(first)[0];
+    cluster.wait_answer(replica, "select count(*) from replicated", "0", PATIENCE).await.unwrap();
+    cluster.store.put(&cluster.key("matriarch/claim"), "3 n9").await.unwrap();
+    first.kill();
+    std::fs::write(first.data().join("postgresql.auto.conf"), "").unwrap();
+    let second = cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
+    assert_eq!(second.timeline().await.unwrap(), 4);
+    second
+}
+
+/// A cluster under writes has two backups, a failover and a dropped table. It goes back to the time
+/// before that, and `--undo` brings the later rows back. Each time can still be restored afterwards.
+#[tokio::test]
+async fn the_cluster_is_restored_and_the_later_data_come_back() {
+    let (cluster, repository) = with_backups().await;
+    let first = cluster.leader().await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(50)).await.unwrap();
+    let oldest = has_backup(&cluster, first).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    done(&cluster, &["backup", "run", "--incremental"]).await;
+    let leader = fail_over_with_gaps(&cluster, first).await;
+    assert_eq!(has_backup(&cluster, leader).await["backups"].as_array().unwrap().len(), 2);
+    // A restore by hand looks for these files one by one.
+    let histories = shell(&repository, "cd archive/*/*-1 && echo *.history");
+    assert_eq!(histories, "00000002.history 00000003.history 00000004.history");
+    first.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+
+    let before = moment(leader).await;
+    leader.sql("drop table orders; create table later as select 7 as id").await.unwrap();
+    // This backup is the newest, and on the timeline that the cluster will leave.
+    done(&cluster, &["backup", "run", "--incremental"]).await;
+    let after = moment(leader).await;
+    refused(&cluster, &["restore", "--accept", "--force"], "run matriarchctl restore --to TIME first").await;
+    let text = done(&cluster, &["restore", "--to", &before]).await;
+    assert_eq!(in_copy(&text, ORDERS), "42");
+    assert_eq!(leader.cell("select id from later").await.unwrap(), "7", "the cluster goes on");
+    workload.stop().await;
+    let written = leader.cell("select count(*) from writes").await.unwrap();
+    refused(&cluster, &["restore", "--accept"], "keeps them in its quarantine").await;
+    done(&cluster, &["restore", "--accept", "--force"]).await;
+    assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
+    leader.sql("insert into orders values (43)").await.unwrap();
+    assert_eq!(cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap().name, leader.name);
+    cluster.wait_answer(first, ORDERS, "43", PATIENCE).await.unwrap();
+    let accepted = moment(leader).await;
+    assert_eq!(restored(&cluster, &["--to", &accepted, "--backup", &oldest], ORDERS).await, "43");
+    assert_eq!(restored(&cluster, &["--to", &after], "select id from later").await, "7");
+
+    done(&cluster, &["restore", "--undo", "--force"]).await;
+    assert_eq!(leader.cell("select count(*) from writes").await.unwrap(), written);
+    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.wait_answer(first, "select id from later", "7", PATIENCE).await.unwrap();
+    assert_eq!(restored(&cluster, &["--to", &accepted], ORDERS).await, "43");
+    assert_eq!(restored(&cluster, &["--to", "latest"], "select count(*) from writes").await, written);
+}
+
+/// A copy has each kind of target, moves, lies in another directory, and outlives its daemon. Targets
+/// that cannot be reached are refused.
+#[tokio::test]
+async fn a_dropped_table_is_read_from_a_copy() {
+    let (cluster, _) = with_backups().await;
+    let leader = cluster.leader().await.unwrap();
+    let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
+    leader.sql("select pg_create_restore_point('it''s there')").await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("drop table orders").await.unwrap();
+    let dropped = moment(leader).await;
+    let gap =
+        format!("select ceil(extract(epoch from '{dropped}'::timestamptz - '{before}') * 1000) || 'ms'");
+    let gap = leader.cell(&gap).await.unwrap();
+
+    let place = directory(&cluster, "copies");
+    let into = place.to_str().unwrap();
+    let text = done(&cluster, &["restore", "--to", &dropped, "--into", into]).await;
+    assert!(in_copy(&text, ORDERS).contains("does not exist"));
+    assert_eq!(in_copy(&done(&cluster, &["restore", "--back", &gap]).await, ORDERS), "42");
+    refused(&cluster, &["restore", "--back", "24h"], "the earliest time that works is").await;
+    refused(&cluster, &["restore", "--to", "latest"], "there is a copy already").await;
+    refused(&cluster, &["restore", "--accept", "--force"], "only for reading").await;
+
+    leader.kill_coordinator();
+    leader.start().unwrap();
+    let served = until(PATIENCE, "the copy after the restart of the daemon", async || {
+        let (_, text) = ctl(&cluster, &["backup", "list"]).await;
+        Ok(Some(text).filter(|text| text.contains(" has a copy of ") && text.contains("psql -h")))
+    });
+    assert_eq!(in_copy(&cluster.explain(served.await).unwrap(), ORDERS), "42");
+    assert!(
+        in_copy(&done(&cluster, &["restore", "--forward", &gap]).await, ORDERS).contains("does not exist")
+    );
+    assert_eq!(shell(&place, "ls"), format!("matriarch-copy-{}", leader.name));
+    done(&cluster, &["backup", "discard"]).await;
+    assert_eq!(shell(&place, "ls"), "");
+
+    assert_eq!(restored(&cluster, &["--to", "point:it's there"], ORDERS).await, "42");
+    assert!(restored(&cluster, &["--backup", &label], ORDERS).await.contains("does not exist"));
+
+    shell(&place, &format!("mkdir matriarch-copy-{0}; echo mine > matriarch-copy-{0}/file", leader.name));
+    let data = leader.data();
+    for (args, words) in [
+        (&["--to", "2020-01-01"][..], "the earliest time that works is"),
+        (&["--to", "2999-01-01"], "the latest time that works is"),
+        (&["--to", "FF/0"], "the latest LSN that works is"),
+        (&["--to", "2026-12-24 17:45 EST"], "add its offset"),
+        (&["--backup", "yesterday"], "there is no backup yesterday"),
+        (&["--to", "latest", "--into", into], "is not empty"),
+        (&["--to", "latest", "--into", data.to_str().unwrap()], "inside the data directory"),
+        (&["--to", "latest", "--into", "copies"], "the whole path"),
+    ] {
+        refused(&cluster, &[&["restore"], args].concat(), words).await;
+    }
+    done(&cluster, &["backup", "discard"]).await;
+    assert_eq!(shell(&place, "cat */file"), "mine");
+    assert!(!data.with_extension("backup").join("copy").exists());
+}
+
+/// The daemon of the leader dies when the copy is about to replace its data. The copy has begun a
+/// timeline, and the next leader must not use that number.
+#[tokio::test]
+async fn the_timeline_of_a_copy_is_not_used_again() {
+    let (cluster, _) = with_backups().await;
+    let leader = cluster.leader().await.unwrap();
+    has_backup(&cluster, leader).await;
+    leader.kill_coordinator();
+    leader
+        .start_with(
+            &[leader.file().display().to_string()],
+            &[("MATRIARCH_TEST_DIES_AT".to_owned(), "restore-stopped".to_owned())],
+        )
+        .unwrap();
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    let text = done(&cluster, &["restore", "--to", "latest"]).await;
+    let of_copy = in_copy(&text, "select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)::int");
+    leader.sql("create table later as select 7 as id").await.unwrap();
+    assert_eq!(ctl(&cluster, &["restore", "--accept", "--force"]).await.0, Some(1));
+
+    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    assert!(second.timeline().await.unwrap() > of_copy.parse().unwrap(), "{of_copy}");
+    assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
+}
+
+/// Runs pgBackRest with the settings of this node, as the user of Postgres.
+fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
+    let mut command = std::process::Command::new("pgbackrest");
+    command.arg(format!("--config={}", config::pgbackrest_file(&node.data()).display())).arg("--stanza=demo");
+    RunAs::choose().unwrap().apply(command.args(arguments).current_dir("/"));
+    let ended = command.output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+}
+
+/// Prints how long a restore takes, beside the time of pgBackRest alone. Then the only host is lost
+/// with its disk, and a new cluster is made from the repository. `MATRIARCH_BACKUP_MB` sets the size
+/// of the data, and `MATRIARCH_BACKUP_SECONDS` how long clients write before the loss.
+#[tokio::test]
+async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    let megabytes = size_of_run("MATRIARCH_BACKUP_MB", 4);
+    leader.sql("create table filler (id int, text text)").await.unwrap();
+    for _ in 0..megabytes / 4 {
+        leader
+            .sql("insert into filler select i, repeat(md5(i::text), 30) from generate_series(1, 4096) i")
+            .await
+            .unwrap();
+    }
+    let work = async |body: serde_json::Value, is_over: fn(&serde_json::Value) -> bool| {
+        assert_eq!(leader.send("POST", "/backups", &body).await.unwrap().status, 202);
+        let over = until(PATIENCE * 10, "the end", async || {
+            Ok(is_over(&leader.get("/backups").await?.json()).then_some(()))
+        });
+        cluster.explain(over.await).unwrap();
+    };
+    let archived = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
+    cluster.wait_answer(leader, archived, "0", PATIENCE * 10).await.unwrap();
+    work(json!({"work": "full"}), |state| state["running"].is_null()).await;
+    leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("drop table orders").await.unwrap();
+
+    let (alone, began) = (directory(&cluster, "alone"), Moment::now());
+    pgbackrest(leader, &[&format!("--pg1-path={}", alone.display()), "restore"]);
+    let (of_tool, began) = (Moment::now().since(began), Moment::now());
+    work(json!({"work": "restore", "to": before}), |state| state["copy"]["socket"].is_string()).await;
+    let readable = Moment::now().since(began);
+    done(&cluster, &["restore", "--accept", "--force"]).await;
+    leader.sql("insert into orders values (43)").await.unwrap();
+    let writable = Moment::now().since(began);
+    println!(
+        "{megabytes} MB: pgbackrest restore {of_tool:.1?}, readable {readable:.1?}, first write {writable:.1?}"
+    );
+    shell(cluster.dir(), "rm -r alone");
+
+    has_backup(&cluster, leader).await;
+    leader.sql("create table beats as select clock_timestamp() as at").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    let end = Moment::now() + Duration::from_secs(size_of_run("MATRIARCH_BACKUP_SECONDS", 1).into());
+    let mut last = String::new();
+    while Moment::now() < end {
+        last = leader
+            .cell("insert into beats select clock_timestamp() from pg_sleep(0.1) returning at")
+            .await
+            .unwrap();
+    }
+    leader.kill();
+    shell(&leader.dir, &format!("rm -rf {0} {0}.*", leader.data().display()));
+    let recovered = from_repository(&cluster, &repository).await;
+    let missing =
+        recovered.nodes[0].cell(&format!("select extract(epoch from '{last}' - max(at)) from beats")).await;
+    let missing: f64 = missing.unwrap().parse().unwrap();
+    println!("the last {missing:.1} s of writes are missing");
+    assert!(missing <= 60.0, "{missing}");
+}
+
+/// Makes a new cluster from the repository, with the settings that the book shows.
+async fn from_repository(lost: &Cluster, repository: &std::path::Path) -> Cluster {
+    let page = include_str!("../../../docs/src/operate/restore.md");
+    let section = page.split("## All hosts are lost").nth(1).unwrap();
+    let text = section.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
+    let cluster = Cluster::prepare(Spec::tested(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    let conf = lost.dir().join("restore.conf");
+    let lines = format!(
+        "[global]\nrepo1-path={}\nlog-level-file=off\nlock-path={}\n",
+        repository.display(),
+        node.dir.display()
+    );
+    std::fs::write(&conf, lines).unwrap();
+    let text = text.replace("/etc/matriarch/restore.conf", conf.to_str().unwrap()).replace("CLUSTER", "demo");
+    node.edit(&serde_saphyr::from_str(&text.replace("DATA_DIR", node.data().to_str().unwrap())).unwrap())
+        .unwrap();
+    node.start().unwrap();
+    cluster.wait_healthy(PATIENCE * 10).await.unwrap();
+    cluster
+}

@@ -1,0 +1,181 @@
+//! Tests backups in S3 over TLS, with pgBackRest and with Barman. SeaweedFS is the storage. Debian does
+//! not have it, so these tests are skipped without the program `weed`.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Child;
+
+use chaos::cluster::packages::{self, RequiredProgram};
+use chaos::cluster::process::{self, Launch};
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, Spec, until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::backup_drills::change_settings;
+use crate::backups::{PATIENCE, directory, done, has_backup, moment, refused, restored, start_with};
+
+const ORDERS: &str = "select count(*) from orders";
+
+/// SeaweedFS with the bucket `backups`, on an address of the cluster's network.
+struct S3Server {
+    program: PathBuf,
+    dir: PathBuf,
+    host: String,
+    child: Option<Child>,
+}
+
+impl S3Server {
+    /// Prepares a cluster of one node and starts the storage. `None` if SeaweedFS is missing.
+    async fn with_cluster() -> Option<(Cluster, Self)> {
+        let Some(program) = packages::find("weed") else {
+            println!("skipped: put weed of SeaweedFS into PATH, for example from conda-forge");
+            return None;
+        };
+        let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+        let (dir, host) = (directory(&cluster, "s3"), cluster.net().address(200).to_string());
+        // pgBackRest 2.45 compares the address only with the names in the certificate.
+        let mut params = rcgen::CertificateParams::new([host.clone()]).unwrap();
+        params.subject_alt_names.push(rcgen::SanType::DnsName(host.clone().try_into().unwrap()));
+        let key = rcgen::KeyPair::generate().unwrap();
+        let server = Self { program, dir, host, child: None };
+        server.write("cert.pem", &params.self_signed(&key).unwrap().pem());
+        server.write("key.pem", &key.serialize_pem());
+        let user = json!({"name": "a", "credentials": [{"accessKey": "KEY", "secretKey": "SECRET"}], "actions": ["Admin"]});
+        server.write("users.json", &json!({"identities": [user]}).to_string());
+        let server = server.start().await;
+        server.create_bucket().await;
+        Some((cluster, server))
+    }
+
+    fn write(&self, name: &str, text: &str) -> PathBuf {
+        let file = self.dir.join(name);
+        std::fs::write(&file, text).unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
+        RunAs::choose().unwrap().own(&file).unwrap();
+        file
+    }
+
+    async fn start(mut self) -> Self {
+        let host = &self.host;
+        let line = format!(
+            "server -dir=. -ip={host} -ip.bind={host} -master.volumeSizeLimitMB=256 -volume.max=40 -master.peers=none \
+             -filer.localSocket=filer.sock -s3 -s3.localSocket=s3.sock -s3.port.iceberg=0 -s3.config=users.json \
+             -s3.cert.file=cert.pem -s3.key.file=key.pem"
+        );
+        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let (log, user) = (self.dir.join("log"), RunAs::choose().unwrap());
+        let start =
+            Launch { program: &self.program, args: &args, env: &[], dir: &self.dir, log: &log, user: &user };
+        self.child = Some(process::spawn(&start).unwrap());
+        let listens = async || Ok(tokio::net::TcpStream::connect((host.as_str(), 8333)).await.ok());
+        until(PATIENCE, "SeaweedFS", listens).await.unwrap();
+        self
+    }
+
+    async fn create_bucket(&self) {
+        let script =
+            "echo s3.bucket.create -name backups | \"$0\" shell -master=\"$1\":9333 -filer=\"$1\":8888";
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", script]).arg(&self.program).arg(&self.host).env("HOME", &self.dir);
+        process::run(command, PATIENCE).await.unwrap();
+    }
+
+    fn signal(&self, signal: Signal) {
+        process::signal(self.child.as_ref().unwrap().id().cast_signed(), signal);
+    }
+
+    fn kill(&mut self) {
+        let mut child = self.child.take().unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+}
+
+/// Returns the first YAML block after this title of the page about backups.
+fn from_book(title: &str) -> Value {
+    let page = include_str!("../../../docs/src/operate/backups.md");
+    let block =
+        page.split(title).nth(1).unwrap().split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
+    serde_saphyr::from_str(&block.replace("BUCKET", "backups")).unwrap()
+}
+
+/// Each work fails with a clear cause while the key is wrong, and while the storage hangs or is away.
+/// The cluster takes writes meanwhile, and they are all in the repository afterwards.
+#[tokio::test]
+async fn backups_in_s3_outlive_the_faults_of_the_storage() {
+    let Some((cluster, mut storage)) = S3Server::with_cluster().await else { return };
+    let keys = "repo1-s3-key=KEY\nrepo1-s3-key-secret=SECRET\n";
+    let mut settings = from_book("## With S3");
+    settings["backup"]["credentials_file"] = json!(storage.write("keys", keys));
+    let options = &mut settings["backup"]["options"];
+    options["repo1-s3-endpoint"] = json!(format!("{}:8333", storage.host));
+    options["repo1-s3-uri-style"] = json!("path");
+    options["repo1-storage-ca-file"] = json!(storage.dir.join("cert.pem"));
+    settings["drill"] = json!({"amcheck": false, "checksums": ["orders"]});
+    start_with(&cluster, &settings).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    let conf = config::pgbackrest_file(&leader.data());
+    assert_eq!(std::fs::metadata(conf).unwrap().permissions().mode() & 0o777, 0o600);
+    leader.sql("create table orders as select 1 as id").await.unwrap();
+    done(&cluster, &["backup", "drill"]).await;
+
+    let works = [&["backup", "run"][..], &["backup", "drill"], &["restore", "--to", "latest"]];
+    storage.write("keys", &keys.replace("=SECRET", "=WRONG"));
+    for work in works {
+        let text = refused(&cluster, work, "403").await;
+        assert!(!text.contains("WRONG"), "{text}");
+    }
+    storage.write("keys", keys);
+    leader.sql("insert into orders values (2)").await.unwrap();
+
+    // A slow storage: it does not answer for three seconds of each backup, drill and restore.
+    for work in works {
+        storage.signal(Signal::STOP);
+        tokio::join!(done(&cluster, work), async {
+            leader.sql("insert into orders select 3 from pg_sleep(3)").await.unwrap();
+            storage.signal(Signal::CONT);
+        });
+    }
+    done(&cluster, &["backup", "discard"]).await;
+
+    change_settings(&cluster, leader, json!({"backup": {"options": {"io-timeout": "1"}}})).await;
+    storage.kill();
+    for work in works {
+        refused(&cluster, work, "cannot be reached").await;
+    }
+    leader.sql("insert into orders values (4)").await.unwrap();
+    change_settings(&cluster, leader, json!({"backup": {"options": {"io-timeout": null}}})).await;
+    let _storage = storage.start().await;
+    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "6");
+    done(&cluster, &["backup", "verify"]).await;
+}
+
+/// Barman works through the commands that the book shows.
+#[tokio::test]
+async fn barman_works_through_commands() {
+    let Some((cluster, storage)) = S3Server::with_cluster().await else { return };
+    packages::get("barman-cloud-backup", RequiredProgram::Barman).unwrap();
+    packages::get("jq", RequiredProgram::Jq).unwrap();
+    let (host, authority) = (&storage.host, storage.dir.join("cert.pem"));
+    let keys = format!(
+        "AWS_ACCESS_KEY_ID=KEY\nAWS_SECRET_ACCESS_KEY=SECRET\nS3=--endpoint-url=https://{host}:8333\nAWS_CA_BUNDLE={}\n",
+        authority.display()
+    );
+    let mut settings = from_book("## With Barman or WAL-G");
+    settings["backup"]["credentials_file"] = json!(storage.write("keys", &keys));
+    start_with(&cluster, &settings).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("drop table orders").await.unwrap();
+    done(&cluster, &["restore", "--to", &before]).await;
+    done(&cluster, &["restore", "--accept", "--force"]).await;
+    assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
+    change_settings(&cluster, leader, json!({"drill": {"amcheck": false, "checksums": "orders"}})).await;
+    leader.sql("alter system set archive_timeout = 2").await.unwrap();
+    leader.sql("select pg_reload_conf()").await.unwrap();
+    assert!(done(&cluster, &["backup", "drill"]).await.contains("42 rows as in the cluster"));
+}

@@ -1,0 +1,170 @@
+//! Closes gaps in the archive after a promotion. A restore cannot pass them. There are two kinds:
+//! segments that the old primary has not archived, and timeline numbers that were never used.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use api::backups::BackupEntry;
+use config::BackupConfig;
+use dcs::Timeline;
+
+use super::tool::SHORT;
+use crate::jobs::archive;
+use crate::jobs::point_in_time::Ancestry;
+use crate::postgres::{Paths, controldata, files, off_loop, promote, waldump};
+
+/// How many timeline numbers below the present one are checked, at most.
+const NUMBERS: u32 = 200;
+/// Time between two looks at the archiver.
+const GLANCE: Duration = Duration::from_millis(100);
+/// Time to wait until Postgres has archived the history file of its new timeline.
+const HISTORY: Duration = Duration::from_secs(10);
+
+/// The archive, as `archive_command` and `restore_command` reach it.
+struct WalArchive<'a> {
+    paths: &'a Paths,
+    push: String,
+    fetch: String,
+    /// A private directory for files on their way.
+    folder: PathBuf,
+}
+
+/// Archives what the archive lacks and this server has. Returns a segment that neither has.
+///
+/// # Errors
+/// If the archive does not take a file.
+pub(super) async fn fill(
+    paths: &Paths,
+    backup: &BackupConfig,
+    present: &Ancestry,
+    backups: &[BackupEntry],
+) -> anyhow::Result<Option<String>> {
+    let (push, fetch) = backup.archive_commands(&paths.data_dir);
+    let archive = WalArchive { paths, push, fetch, folder: config::backup_folder(&paths.data_dir) };
+    let mut lost = None;
+    if let Some(newest) = backups.iter().rfind(|entry| present.contains(entry)) {
+        let size = controldata::read(paths).await?.wal_segment_size.max(1);
+        for (_, end) in present.switches.iter().filter(|(_, end)| *end > newest.lsn) {
+            // The segment with the end of a timeline is archived under the next timeline.
+            let numbers = (newest.lsn / size + 1..end / size).rev();
+            let names = numbers.map(|number| segment_name(present, number, size));
+            lost = lost.or(archive.segments(names).await?);
+        }
+    }
+    let oldest = backups.iter().map(|entry| entry.timeline).min().unwrap_or(present.timeline);
+    archive.histories(oldest, present.timeline).await?;
+    Ok(lost)
+}
+
+/// Returns the name under which a recovery along these timelines reads a segment.
+fn segment_name(present: &Ancestry, number: u64, size: u64) -> String {
+    let ended_later = present.switches.iter().find(|(_, end)| end / size > number);
+    let timeline = ended_later.map_or(present.timeline, |(timeline, _)| *timeline);
+    waldump::segment_name(Timeline(timeline), number, size)
+}
+
+impl WalArchive<'_> {
+    /// Archives segments, from the newest back to one that is there. Returns the first one that this
+    /// server does not have either.
+    async fn segments(&self, names: impl Iterator<Item = String>) -> anyhow::Result<Option<String>> {
+        for name in names {
+            if self.has(&name).await? {
+                break;
+            }
+            let (from, to) = (self.paths.wal().join(&name), self.folder.join(&name));
+            // A checkpoint can recycle the segment while it is read. It renames the file first.
+            let copied = off_loop(move || match fs::copy(&from, &to) {
+                Ok(_) if from.exists() => Ok(true),
+                Ok(_) => files::remove(&to).map(|_| false),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                Err(error) => Err(error),
+            });
+            if !copied.await.with_context(|| format!("copying {name}"))? {
+                return Ok(Some(name));
+            }
+            self.send(&name).await?;
+            tracing::info!("archived {name}, which the old primary had not archived");
+        }
+        Ok(None)
+    }
+
+    /// Gives each timeline number a history file. Postgres looks for these files one by one, and
+    /// takes the last one before a gap for the newest timeline.
+    async fn histories(&self, oldest: u32, present: u32) -> anyhow::Result<()> {
+        // From the top down, because the newest file in the archive must be a real history.
+        for number in (oldest.max(present.saturating_sub(NUMBERS)).max(2)..=present).rev() {
+            let name = format!("{number:08X}.history");
+            self.wait_for_postgres(&name).await?;
+            if self.has(&name).await? {
+                continue;
+            }
+            let (from, to) = (self.paths.wal().join(&name), self.folder.join(&name));
+            let written = off_loop(move || match fs::read(&from) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => fs::write(&to, promote::MARK),
+                read => fs::write(&to, read?),
+            });
+            written.await.with_context(|| format!("copying {name}"))?;
+            self.send(&name).await?;
+            tracing::info!("archived {name}, so that a restore finds the timelines after it");
+        }
+        Ok(())
+    }
+
+    /// Waits until Postgres has archived this file, if it is about to.
+    async fn wait_for_postgres(&self, name: &str) -> anyhow::Result<()> {
+        let ready = self.paths.wal().join("archive_status").join(format!("{name}.ready"));
+        let archived = async {
+            loop {
+                let ready = ready.clone();
+                if !off_loop(move || ready.try_exists()).await? {
+                    return anyhow::Ok(());
+                }
+                tokio::time::sleep(GLANCE).await;
+            }
+        };
+        tokio::time::timeout(HISTORY, archived)
+            .await
+            .with_context(|| format!("{name} is not archived yet"))?
+    }
+
+    /// Returns true if the archive has this file.
+    ///
+    /// # Errors
+    /// If the tool does not say that the file is missing. pgBackRest and Barman end with status 1
+    /// then, and WAL-G with 74.
+    async fn has(&self, name: &str) -> anyhow::Result<bool> {
+        let to = self.folder.join("fetched");
+        let output =
+            archive::shell(self.paths, &self.fetch, name, &to.display().to_string()).run(SHORT).await?;
+        off_loop(move || files::remove(&to)).await?;
+        ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
+        Ok(output.code == Some(0))
+    }
+
+    /// Archives a file of the private directory, and removes it.
+    async fn send(&self, name: &str) -> anyhow::Result<()> {
+        let file = self.folder.join(name);
+        let output =
+            archive::shell(self.paths, &self.push, name, &file.display().to_string()).run(SHORT).await;
+        off_loop(move || files::remove(&file)).await?;
+        let output = output?;
+        ensure!(output.code == Some(0), "the archive does not take {name}: {}", output.tail());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_belongs_to_the_timeline_on_which_it_ends() {
+        const SIZE: u64 = 16 << 20;
+        let present = Ancestry { timeline: 5, switches: vec![(1, 3 * SIZE + 9), (2, 5 * SIZE)] };
+        let timelines = [2, 3, 4, 5].map(|number| segment_name(&present, number, SIZE)[..8].to_owned());
+        assert_eq!(timelines, ["00000001", "00000002", "00000002", "00000005"]);
+    }
+}

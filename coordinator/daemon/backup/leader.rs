@@ -1,0 +1,243 @@
+//! The work of the leader on the backups: reads the catalogue, closes gaps in the archive, and does
+//! what was requested or is due.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use api::backups::{BackupEntry, BackupVerification, RunningBackupWork};
+use config::BackupConfig;
+use dcs::Timeline;
+use jiff::ZonedDateTime;
+use tokio::sync::watch;
+
+use super::drill::RestoreDrill;
+use super::repository::{self, Repositories};
+use super::scratch::SourceCluster;
+use super::target::{self, ClusterTimelines};
+use super::tool::BackupTool;
+use super::{BackupWork, PAUSE, SharedBackups, archive_gaps, archiver, change, now, results, schedule};
+use crate::jobs::JobContext;
+use crate::jobs::point_in_time::{self, Ancestry};
+use crate::log::retries::Retries;
+use crate::postgres::query::PostgresSession;
+
+/// Time until the next look, if Postgres cannot be backed up yet.
+const SOON: Duration = Duration::from_secs(2);
+/// Names in the list of retries.
+const ARCHIVE: &str = "archive the WAL";
+const GAPS: &str = "close the gaps in the archive after a promotion";
+const DRILL: &str = "pass the restore drill";
+/// All of them.
+pub(super) const RETRIED: [&str; 3] = [ARCHIVE, GAPS, DRILL];
+
+/// What the leader knows beside the catalogue.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ArchiveKnowledge {
+    /// The timelines, from the time at which the catalogue was read.
+    pub timelines: Option<ClusterTimelines>,
+    /// The timeline up to which the gaps in the archive were closed.
+    filled: Option<u32>,
+    /// When a gap was found that cannot be closed, in seconds since 1970.
+    gap_at: Option<u64>,
+}
+
+/// One look of the leader at the backups.
+pub(super) struct LeaderWork<'a> {
+    pub context: &'a JobContext,
+    pub backup: &'a BackupConfig,
+    pub state: &'a SharedBackups,
+    pub knowledge: &'a watch::Sender<ArchiveKnowledge>,
+    pub retries: &'a Retries,
+}
+
+impl LeaderWork<'_> {
+    /// Reads the catalogue, and does the requested work, or else what the schedule asks for. Returns
+    /// the time until the next look.
+    pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
+        let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
+        if let Some(why) = obstacle(self.context).await? {
+            ensure!(requested.is_none(), why);
+            // A pending restart is shown by `matriarchctl list`.
+            return Ok(SOON);
+        }
+        let timelines = self.read(&tool).await?;
+        let known = self.state.borrow().clone();
+        let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
+        let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
+        let Some(work) = work.or_else(scheduled) else {
+            // A damage is told until a later verification finds none.
+            let problems = known.verified.as_ref().map(|found| found.problems.join("; ")).unwrap_or_default();
+            ensure!(problems.is_empty(), "the repository is damaged: {problems}");
+            return Ok(PAUSE);
+        };
+        let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
+        change(self.state, |state| state.running = Some(running));
+        let problems = self.perform(&tool, work, &timelines).await?;
+        self.read(&tool).await?;
+        ensure!(problems.is_empty(), "the repository is damaged: {}", problems.join("; "));
+        Ok(PAUSE)
+    }
+
+    /// Does the work. Returns what a verification has found.
+    async fn perform(
+        &self,
+        tool: &BackupTool,
+        work: BackupWork,
+        timelines: &ClusterTimelines,
+    ) -> anyhow::Result<Vec<String>> {
+        let progress = |percent| {
+            change(self.state, |state| {
+                state.running.iter_mut().for_each(|running| running.percent = Some(percent))
+            });
+        };
+        match work {
+            BackupWork::Full | BackupWork::Incremental => {
+                tool.backup(work.name(), progress).await?;
+                tracing::info!("a backup ({}) is complete", work.name());
+            }
+            BackupWork::Check => tool.check().await?,
+            BackupWork::Verify => {
+                let problems = tool.verify().await?;
+                let verified = BackupVerification { at: now(), problems: problems.clone() };
+                change(self.state, |state| state.verified = Some(verified));
+                return Ok(problems);
+            }
+            BackupWork::Drill => {
+                let backups = self.state.borrow().backups.clone();
+                let plan = target::plan((Some("latest"), None), &backups, timelines, now());
+                let source = source(self.context, &timelines.present)?;
+                let drill =
+                    RestoreDrill { settings: &self.context.settings, backup: self.backup, tool, source };
+                let result = drill.run(plan.map_err(anyhow::Error::msg)?, progress).await;
+                match result.problems.as_slice() {
+                    [] => tracing::info!("the restore drill has passed with the backup {}", result.backup),
+                    problems => tracing::error!("the restore drill failed: {}", problems.join("; ")),
+                }
+                change(self.state, |state| {
+                    let good = result.problems.is_empty().then_some(result.ended);
+                    (state.good_drill_at, state.drill) = (good.or(state.good_drill_at), Some(result));
+                });
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Reads the last results, the catalogue, the timelines and the state of the archiver. Closes the
+    /// gaps in the archive before a restore can begin.
+    async fn read(&self, tool: &BackupTool) -> anyhow::Result<ClusterTimelines> {
+        let (context, state) = (self.context, self.state);
+        // While the store is down, the backups go on. The next look tries again.
+        let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
+        results::synchronize(context, state).await.unwrap_or_else(warn);
+        let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
+        let way_out =
+            "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
+        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()), way_out);
+        self.show_next_drill();
+
+        let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
+        let known = Repositories::read(&context.dcs).await;
+        let backups = tool.catalogue(&known, session.system_id()).await?;
+        let (place, newest) = (self.backup.repository.to_string(), repository::newest(&backups));
+        async { known?.note(context, &place, newest).await }.await.unwrap_or_else(warn);
+
+        let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
+        let restores = restores.or_else(|| self.knowledge.borrow().timelines.as_ref()?.restores.clone());
+        let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
+        self.close_gaps(&present, &backups).await;
+        let timelines = ClusterTimelines { present, restores };
+        let (archived_at, failing) = archiver::status(&session).await?;
+        match &failing {
+            Some(file) => self.retries.failed(
+                ARCHIVE,
+                &format!("archive_command fails for {file}"),
+                "read its error in the Postgres log, and repair the storage before the disk is full",
+            ),
+            None => self.retries.succeeded(ARCHIVE),
+        }
+        self.knowledge.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
+        change(state, |state| {
+            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(now()))
+        });
+        self.show_next_drill();
+        Ok(timelines)
+    }
+
+    fn show_next_drill(&self) {
+        change(self.state, |state| {
+            state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now())
+        });
+    }
+
+    /// Closes the gaps in the archive, once for each timeline.
+    async fn close_gaps(&self, present: &Ancestry, backups: &[BackupEntry]) {
+        if self.knowledge.borrow().filled == Some(present.timeline) {
+            return;
+        }
+        match archive_gaps::fill(&self.context.settings.paths, self.backup, present, backups).await {
+            Ok(lost) => {
+                self.retries.succeeded(GAPS);
+                if let Some(segment) = &lost {
+                    tracing::warn!(
+                        "neither the archive nor this server has {segment}, so a new backup is made"
+                    );
+                }
+                self.knowledge.send_modify(|knowledge| {
+                    knowledge.filled = Some(present.timeline);
+                    knowledge.gap_at = lost.map(|_| now()).or(knowledge.gap_at);
+                });
+            }
+            Err(error) => {
+                if self.retries.failed_with_new_cause(
+                    GAPS,
+                    &format!("{error:#}"),
+                    "repair the storage, and it goes on by itself",
+                ) {
+                    tracing::warn!("the archive may have gaps: {error:#}");
+                }
+            }
+        }
+    }
+
+    /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
+    /// cluster has left, or the archive has a gap after it.
+    fn needs_backup(&self, present: &Ancestry) -> bool {
+        let gap_at = self.knowledge.borrow().gap_at;
+        let state = self.state.borrow();
+        state.backups.last().is_some_and(|newest| !present.contains(newest) || gap_at > Some(newest.stop))
+    }
+}
+
+/// Returns what a restore must know about this cluster.
+pub(super) fn source(context: &JobContext, present: &Ancestry) -> anyhow::Result<SourceCluster> {
+    let session = context.session.as_ref().context("Postgres does not answer")?;
+    let used = context.view.timeline().max(context.view.claim).max(Timeline(present.timeline));
+    Ok(SourceCluster { system_id: session.system_id(), used })
+}
+
+/// Returns why this server cannot be backed up yet. This ends without a change of the settings.
+///
+/// # Errors
+/// If the settings exclude backups.
+async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> {
+    if context.settings.cluster.standby_cluster.is_some() {
+        return Ok(Some("this is a standby cluster: make the backups in the cluster that it follows"));
+    }
+    let asked = context.settings.postgres.parameters.get("archive_mode");
+    ensure!(
+        asked.is_none_or(|mode| config::quantity::boolean(mode) != Some(false)),
+        "there are no backups, because the settings have archive_mode: off; remove it from \
+         postgresql.parameters, and restart Postgres"
+    );
+    let sql = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('archive_mode')";
+    let rows = match &context.session {
+        Some(session) => session.simple(sql).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    Ok(match rows.first().map(Vec::as_slice) {
+        Some([Some(recovers), Some(mode)]) if recovers == "f" => {
+            (mode == "off").then_some("archive_mode is off: restart Postgres first (matriarchctl restart)")
+        }
+        _ => Some("Postgres does not take writes yet: try again in a minute"),
+    })
+}

@@ -1,0 +1,122 @@
+//! The backup tool of the cluster: pgBackRest, or the operator's commands for another tool.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use api::backups::BackupEntry;
+use config::BackupConfig;
+use dcs::SystemId;
+
+use super::commands::CommandTool;
+use super::pgbackrest::PgBackRest;
+use super::repository::Repositories;
+use crate::os::program::Program;
+use crate::postgres::{Paths, off_loop};
+use crate::settings::Settings;
+
+/// Time limit for reading the catalogue, and for one WAL segment.
+pub(super) const SHORT: Duration = Duration::from_secs(120);
+/// Time limit for a backup, a verification or a restore.
+pub(super) const LONG: Duration = Duration::from_secs(24 * 3600);
+
+/// How much CPU time a program gets on a busy host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CpuPriority {
+    /// As much as the sessions of clients, because an operator waits for it.
+    Normal,
+    /// Only what the clients leave.
+    Lowest,
+}
+
+impl CpuPriority {
+    /// The program `nice`, with the arguments before the name of the real program.
+    pub(super) fn nice(self) -> Program {
+        Program::new("nice").args(["-n", if self == Self::Lowest { "19" } else { "0" }])
+    }
+}
+
+/// The tool that reads and writes the repository.
+pub(super) enum BackupTool {
+    PgBackRest(PgBackRest),
+    Commands(CommandTool),
+}
+
+impl BackupTool {
+    /// Creates the private folder beside the data directory, and writes the settings of the tool.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written, or a setting is wrong.
+    pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
+        let folder = config::backup_folder(&settings.paths.data_dir);
+        let made = off_loop(move || super::scratch::private_directory(&folder)).await;
+        made.context("creating the folder for the settings of the backups")?;
+        Ok(match &backup.commands {
+            Some(commands) => Self::Commands(CommandTool::new(settings, backup, commands)),
+            None => Self::PgBackRest(PgBackRest::prepare(settings, backup).await?),
+        })
+    }
+
+    /// Returns the complete backups, oldest first. `known` is what the store says about the
+    /// repository.
+    ///
+    /// # Errors
+    /// If the repository cannot be read, is not the usual one, or belongs to another cluster.
+    pub(super) async fn catalogue(
+        &self,
+        known: &anyhow::Result<Repositories>,
+        cluster: SystemId,
+    ) -> anyhow::Result<Vec<BackupEntry>> {
+        match self {
+            Self::PgBackRest(tool) => tool.catalogue(known, cluster).await,
+            Self::Commands(tool) => tool.catalogue(known, cluster).await,
+        }
+    }
+
+    /// Makes a backup, and removes those that are too old. `progress` receives the finished part, in
+    /// percent.
+    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
+        match self {
+            Self::PgBackRest(tool) => tool.backup(kind, progress).await,
+            Self::Commands(tool) => tool.backup(kind).await,
+        }
+    }
+
+    /// Archives a WAL segment, and waits until it is in the repository.
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
+        match self {
+            Self::PgBackRest(tool) => tool.check().await,
+            Self::Commands(tool) => tool.check().await,
+        }
+    }
+
+    /// Reads all files of the repository. Returns the damaged ones.
+    pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
+        match self {
+            Self::PgBackRest(tool) => tool.verify().await,
+            Self::Commands(tool) => tool.verify().await,
+        }
+    }
+
+    /// Returns true if a restore can use the files of an earlier copy.
+    pub(super) fn reuses_files(&self) -> bool {
+        matches!(self, Self::PgBackRest(_))
+    }
+
+    /// Restores the files of a backup. `progress` receives the finished part, in percent.
+    pub(super) async fn restore(
+        &self,
+        label: &str,
+        to: &Paths,
+        priority: CpuPriority,
+        progress: impl FnMut(f64),
+    ) -> anyhow::Result<()> {
+        let tablespaces: &Path = &to.beside(".tablespaces");
+        match self {
+            Self::PgBackRest(tool) => {
+                tool.restore(label, (&to.data_dir, tablespaces), priority, progress).await
+            }
+            Self::Commands(tool) => tool.restore(label, &to.data_dir, priority).await,
+        }
+    }
+}
