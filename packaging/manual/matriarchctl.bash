@@ -154,14 +154,14 @@ _matriarchctl() {
             matriarchctl__subcmd__backup,discard)
                 cmd="matriarchctl__subcmd__backup__subcmd__discard"
                 ;;
+            matriarchctl__subcmd__backup,drill)
+                cmd="matriarchctl__subcmd__backup__subcmd__drill"
+                ;;
             matriarchctl__subcmd__backup,help)
                 cmd="matriarchctl__subcmd__backup__subcmd__help"
                 ;;
             matriarchctl__subcmd__backup,list)
                 cmd="matriarchctl__subcmd__backup__subcmd__list"
-                ;;
-            matriarchctl__subcmd__backup,restore)
-                cmd="matriarchctl__subcmd__backup__subcmd__restore"
                 ;;
             matriarchctl__subcmd__backup,run)
                 cmd="matriarchctl__subcmd__backup__subcmd__run"
@@ -175,14 +175,14 @@ _matriarchctl() {
             matriarchctl__subcmd__backup__subcmd__help,discard)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__discard"
                 ;;
+            matriarchctl__subcmd__backup__subcmd__help,drill)
+                cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__drill"
+                ;;
             matriarchctl__subcmd__backup__subcmd__help,help)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__help"
                 ;;
             matriarchctl__subcmd__backup__subcmd__help,list)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__list"
-                ;;
-            matriarchctl__subcmd__backup__subcmd__help,restore)
-                cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__restore"
                 ;;
             matriarchctl__subcmd__backup__subcmd__help,run)
                 cmd="matriarchctl__subcmd__backup__subcmd__help__subcmd__run"
@@ -304,11 +304,11 @@ _matriarchctl() {
             matriarchctl__subcmd__help__subcmd__backup,discard)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__discard"
                 ;;
+            matriarchctl__subcmd__help__subcmd__backup,drill)
+                cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__drill"
+                ;;
             matriarchctl__subcmd__help__subcmd__backup,list)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__list"
-                ;;
-            matriarchctl__subcmd__help__subcmd__backup,restore)
-                cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__restore"
                 ;;
             matriarchctl__subcmd__help__subcmd__backup,run)
                 cmd="matriarchctl__subcmd__help__subcmd__backup__subcmd__run"
@@ -711,7 +711,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__backup)
-            opts="-h --help list run verify restore discard check help"
+            opts="-h --help list run verify drill discard check help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -768,8 +768,30 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__backup__subcmd__drill)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__backup__subcmd__help)
-            opts="list run verify restore discard check help"
+            opts="list run verify drill discard check help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -810,6 +832,20 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__backup__subcmd__help__subcmd__drill)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__backup__subcmd__help__subcmd__help)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
@@ -825,20 +861,6 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__backup__subcmd__help__subcmd__list)
-            opts=""
-            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
-                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-                return 0
-            fi
-            case "${prev}" in
-                *)
-                    COMPREPLY=()
-                    ;;
-            esac
-            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-            return 0
-            ;;
-        matriarchctl__subcmd__backup__subcmd__help__subcmd__restore)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -893,32 +915,6 @@ _matriarchctl() {
                     ;;
                 -f)
                     COMPREPLY=($(compgen -W "pretty tsv json yaml" -- "${cur}"))
-                    return 0
-                    ;;
-                *)
-                    COMPREPLY=()
-                    ;;
-            esac
-            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-            return 0
-            ;;
-        matriarchctl__subcmd__backup__subcmd__restore)
-            opts="-f -h --to --format --help"
-            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
-                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
-                return 0
-            fi
-            case "${prev}" in
-                --to)
-                    COMPREPLY=($(compgen -f "${cur}"))
-                    return 0
-                    ;;
-                --format)
-                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
-                    return 0
-                    ;;
-                -f)
-                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -1377,7 +1373,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__backup)
-            opts="list run verify restore discard check"
+            opts="list run verify drill discard check"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1418,7 +1414,7 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
-        matriarchctl__subcmd__help__subcmd__backup__subcmd__list)
+        matriarchctl__subcmd__help__subcmd__backup__subcmd__drill)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -1432,7 +1428,7 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
-        matriarchctl__subcmd__help__subcmd__backup__subcmd__restore)
+        matriarchctl__subcmd__help__subcmd__backup__subcmd__list)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -2505,13 +2501,29 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__restore)
-            opts="-f -h --to --accept --undo --yes --force --format --help"
+            opts="-f -h --to --backup --into --back --forward --accept --undo --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --backup)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --into)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --back)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --forward)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -22,6 +22,8 @@ struct S3Server {
     program: PathBuf,
     dir: PathBuf,
     host: String,
+    /// The first of four ports. SeaweedFS also listens on 127.0.0.1, so each cluster has its own.
+    port: u16,
     child: Option<Child>,
 }
 
@@ -38,7 +40,8 @@ impl S3Server {
         let mut params = rcgen::CertificateParams::new([host.clone()]).unwrap();
         params.subject_alt_names.push(rcgen::SanType::DnsName(host.clone().try_into().unwrap()));
         let key = rcgen::KeyPair::generate().unwrap();
-        let server = Self { program, dir, host, child: None };
+        let port = 12_000 + 4 * u16::from(cluster.net().third());
+        let server = Self { program, dir, host, port, child: None };
         server.write("cert.pem", &params.self_signed(&key).unwrap().pem());
         server.write("key.pem", &key.serialize_pem());
         let user = json!({"name": "a", "credentials": [{"accessKey": "KEY", "secretKey": "SECRET"}], "actions": ["Admin"]});
@@ -57,10 +60,11 @@ impl S3Server {
     }
 
     async fn start(mut self) -> Self {
-        let host = &self.host;
+        let (host, [s3, master, filer, volume]) = (&self.host, [0, 1, 2, 3].map(|step| self.port + step));
         let line = format!(
             "server -dir=. -ip={host} -ip.bind={host} -master.volumeSizeLimitMB=256 -volume.max=40 -master.peers=none \
              -filer.localSocket=filer.sock -s3 -s3.localSocket=s3.sock -s3.port.iceberg=0 -s3.config=users.json \
+             -s3.port={s3} -master.port={master} -filer.port={filer} -volume.port={volume} \
              -s3.cert.file=cert.pem -s3.key.file=key.pem"
         );
         let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
@@ -68,16 +72,19 @@ impl S3Server {
         let start =
             Launch { program: &self.program, args: &args, env: &[], dir: &self.dir, log: &log, user: &user };
         self.child = Some(process::spawn(&start).unwrap());
-        let listens = async || Ok(tokio::net::TcpStream::connect((host.as_str(), 8333)).await.ok());
+        let listens = async || Ok(tokio::net::TcpStream::connect((host.as_str(), s3)).await.ok());
         until(PATIENCE, "SeaweedFS", listens).await.unwrap();
         self
     }
 
     async fn create_bucket(&self) {
-        let script =
-            "echo s3.bucket.create -name backups | \"$0\" shell -master=\"$1\":9333 -filer=\"$1\":8888";
+        let script = "echo s3.bucket.create -name backups | \"$0\" shell -master=\"$1\" -filer=\"$2\"";
         let mut command = std::process::Command::new("sh");
-        command.args(["-c", script]).arg(&self.program).arg(&self.host).env("HOME", &self.dir);
+        command
+            .args(["-c", script])
+            .arg(&self.program)
+            .args([1, 2].map(|step| format!("{}:{}", self.host, self.port + step)))
+            .env("HOME", &self.dir);
         process::run(command, PATIENCE).await.unwrap();
     }
 
@@ -109,7 +116,7 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     let mut settings = from_book("## With S3");
     settings["backup"]["credentials_file"] = json!(storage.write("keys", keys));
     let options = &mut settings["backup"]["options"];
-    options["repo1-s3-endpoint"] = json!(format!("{}:8333", storage.host));
+    options["repo1-s3-endpoint"] = json!(format!("{}:{}", storage.host, storage.port));
     options["repo1-s3-uri-style"] = json!("path");
     options["repo1-storage-ca-file"] = json!(storage.dir.join("cert.pem"));
     settings["drill"] = json!({"amcheck": false, "checksums": ["orders"]});
@@ -158,9 +165,9 @@ async fn barman_works_through_commands() {
     let Some((cluster, storage)) = S3Server::with_cluster().await else { return };
     packages::get("barman-cloud-backup", RequiredProgram::Barman).unwrap();
     packages::get("jq", RequiredProgram::Jq).unwrap();
-    let (host, authority) = (&storage.host, storage.dir.join("cert.pem"));
+    let (host, port, authority) = (&storage.host, storage.port, storage.dir.join("cert.pem"));
     let keys = format!(
-        "AWS_ACCESS_KEY_ID=KEY\nAWS_SECRET_ACCESS_KEY=SECRET\nS3=--endpoint-url=https://{host}:8333\nAWS_CA_BUNDLE={}\n",
+        "AWS_ACCESS_KEY_ID=KEY\nAWS_SECRET_ACCESS_KEY=SECRET\nS3=--endpoint-url=https://{host}:{port}\nAWS_CA_BUNDLE={}\n",
         authority.display()
     );
     let mut settings = from_book("## With Barman or WAL-G");
