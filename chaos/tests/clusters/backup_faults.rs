@@ -96,7 +96,8 @@ async fn a_full_storage_loses_nothing() {
     disk::make(&volume, FileSystem::Ext4, &RunAs::choose().unwrap()).await.unwrap();
     let repository = directory(&cluster, "volume/backups");
     let mut backup = in_directory(&repository);
-    backup["options"]["archive-timeout"] = json!("10");
+    // A compressed segment would fit into the last free blocks.
+    backup["options"] = json!({"archive-timeout": "10", "compress-type": "none"});
     start_with(&cluster, &json!({"backup": backup, "drill": {"amcheck": false, "max_loss": 5}})).await;
     let leader = &cluster.nodes[0];
     let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
