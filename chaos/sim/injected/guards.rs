@@ -163,7 +163,7 @@ impl World {
                 }
             }
             InjectedBug::ChangedListIgnored if decision.because == Reason::StandbyNamesChanged => {
-                decision.steps.clear()
+                decision.steps.clear();
             }
             InjectedBug::ClaimKept => decision.steps.retain(|step| !matches!(step, Step::GiveUpInitialize)),
             InjectedBug::ListAssumed => {
@@ -198,7 +198,7 @@ fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
             }
         }
         InjectedBug::FormerLeaderHeeded => {
-            answers(seen).for_each(|answer| answer.replicates_from_epoch = None)
+            answers(seen).for_each(|answer| answer.replicates_from_epoch = None);
         }
         InjectedBug::SilenceUnconfirmed => {
             let leader = seen.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));

@@ -382,7 +382,7 @@ impl World {
             }
             InjectedBug::CreateAgain if replica => self.begin(name, Task::Initdb),
             InjectedBug::CloneOverData if replica => {
-                self.begin(name, Task::Clone { from: source, plain: false })
+                self.begin(name, Task::Clone { from: source, plain: false });
             }
             InjectedBug::InitializeRewritten if leader => {
                 // The check sees the write, even if it is rejected.

@@ -172,9 +172,9 @@ async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
         workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
         let struck = Moment::now();
         if signal == Signal::STOP {
-            old.signal(signal)
+            old.signal(signal);
         } else {
-            old.kill_coordinator()
+            old.kill_coordinator();
         }
         let next = successor(&cluster, old).await;
         let took = Moment::now().since(struck);
@@ -187,9 +187,9 @@ async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
         );
         assert!(took < cluster.ttl() / 2, "the lease decided: {took:?}\n{}", cluster.report());
         if signal == Signal::STOP {
-            old.signal(Signal::CONT)
+            old.signal(Signal::CONT);
         } else {
-            old.start().unwrap()
+            old.start().unwrap();
         }
         cluster.explain(cluster.wait_streaming(old, next, LONG).await).unwrap();
         let records = workload.stop().await;
