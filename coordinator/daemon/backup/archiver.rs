@@ -39,10 +39,12 @@ pub(super) async fn wait_for(
     segment: &str,
     limit: Duration,
 ) -> anyhow::Result<()> {
-    // Postgres removes the file `.done` together with the segment.
+    // Postgres removes the file `.done` together with the segment. A new segment has no file either,
+    // until its first record is written.
     let sql = format!(
         "SELECT (pg_stat_file('pg_wal/archive_status/{segment}.done', true)).size IS NOT NULL \
-         OR (pg_stat_file('pg_wal/{segment}', true)).size IS NULL"
+         OR ((pg_stat_file('pg_wal/{segment}', true)).size IS NULL \
+             AND pg_walfile_name(pg_current_wal_flush_lsn()) > '{segment}' COLLATE \"C\")"
     );
     let archived = async {
         while value(session, &sql).await? != "t" {
