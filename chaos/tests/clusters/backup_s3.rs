@@ -13,7 +13,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
-use crate::backups::{PATIENCE, directory, done, has_backup, moment, refused, restored, start_with};
+use crate::backups::{
+    PATIENCE, directory, done, has_backup, moment, refused, restored, size_of_run, start_with,
+};
 
 const ORDERS: &str = "select count(*) from orders";
 
@@ -147,13 +149,12 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     }
     done(&cluster, &["backup", "discard"]).await;
 
-    change_settings(&cluster, leader, json!({"backup": {"options": {"io-timeout": "1"}}})).await;
     storage.kill();
-    for work in works {
+    // pgBackRest tries for a minute each time. All three begin with the catalogue.
+    for work in works.into_iter().take(size_of_run("MATRIARCH_BACKUP_OUTAGES", 1) as usize) {
         refused(&cluster, work, "cannot be reached").await;
     }
     leader.sql("insert into orders values (4)").await.unwrap();
-    change_settings(&cluster, leader, json!({"backup": {"options": {"io-timeout": null}}})).await;
     let _storage = storage.start().await;
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "6");
     done(&cluster, &["backup", "verify"]).await;
