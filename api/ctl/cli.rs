@@ -52,6 +52,9 @@ pub enum CtlCommand {
     Top {
         #[command(flatten)]
         cluster: ClusterArg,
+        /// For programs: print the view and a form feed each time it changes, and read keys from standard input until it ends
+        #[arg(short, long)]
+        batch: bool,
     },
     /// Show past failovers and switchovers
     History {

@@ -97,7 +97,9 @@ async fn obey(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()
             };
             commands::list::list(settings, &wanted, true).await
         }
-        CtlCommand::Top { cluster } => commands::top::top(&open(&cluster.cluster).await?).await,
+        CtlCommand::Top { cluster, batch } => {
+            commands::top::top(&open(&cluster.cluster).await?, *batch).await
+        }
         CtlCommand::History { cluster, format } => {
             commands::list::history(&open(&cluster.cluster).await?, *format).await
         }

@@ -2,7 +2,7 @@
 //! `/api/role` and `/why`.
 
 use config::SynchronousMode;
-use dcs::{ClusterView, Lsn, Member, Moment};
+use dcs::{ClusterView, HistoryRow, Lsn, Member, Moment};
 use serde_json::Value;
 
 use crate::cluster_settings;
@@ -261,7 +261,11 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
 /// `GET /history`: the rows as in the store.
 #[must_use]
 pub fn history(view: &ClusterView) -> String {
-    array(view.history.iter().flatten().map(|row| {
+    history_rows(view.history.as_deref().unwrap_or_default())
+}
+
+pub(crate) fn history_rows(rows: &[HistoryRow]) -> String {
+    array(rows.iter().map(|row| {
         let mut fields = vec![row.timeline.to_string(), row.lsn.0.to_string(), quoted(&row.reason)];
         fields.extend(row.timestamp.as_deref().map(quoted));
         fields.extend(row.leader.as_deref().map(quoted));

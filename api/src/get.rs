@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::identity::CallerIdentity;
 use crate::json_format::spaced;
+use crate::overview::{self, MemberReport, OtherMembers};
 use crate::response::{self, HttpResponse};
 use crate::state::ApiState;
 use crate::status::NodeStatus;
@@ -54,7 +55,8 @@ pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) 
     node.renew_claim().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);
-    response::json(code, node.document(status, now))
+    let sentence = (code != health::FINE).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
+    sentence.unwrap_or_else(|| response::json(code, node.document(status, now)))
 }
 
 pub(crate) async fn liveness(known: StatusAndView) -> HttpResponse {
@@ -129,6 +131,22 @@ pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -
         (last, since) => Some(node.recollection.tell(last.flatten(), since.flatten())),
     };
     response::json(200, documents::why(&known.status, history.as_deref()))
+}
+
+/// Returns the last known status, so that an open page causes no query in PostgreSQL.
+pub(crate) async fn report(State(node): GetState) -> HttpResponse {
+    let status = node.status.borrow().clone();
+    response::json(200, MemberReport::of(&status, Moment::now()).json())
+}
+
+pub(crate) async fn overview(State(node): GetState) -> HttpResponse {
+    let (view, name) = (node.view(), node.status.borrow().name.clone());
+    let others = match &view {
+        Some(view) => node.reports.others(view, &name).await,
+        None => OtherMembers::default(),
+    };
+    let status = node.status.borrow().clone();
+    response::json(200, overview::document(&status, view.as_deref(), others, Moment::now()))
 }
 
 pub(crate) async fn backups(known: StatusAndView) -> HttpResponse {

@@ -17,6 +17,7 @@ mod json_format;
 mod listen;
 pub mod metrics;
 mod openapi;
+pub mod overview;
 pub mod parse_request;
 mod password_queue;
 pub mod peer;

@@ -252,7 +252,8 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
 fn lag(page: &mut MetricsPage, status: &NodeStatus) {
     let position = status.server.as_ref().map(|server| &server.position);
     let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
-    let bytes = upstream.unwrap_or_default().ahead_of(replayed.unwrap_or_default());
+    // A standby that does not stream hears no position from its upstream server. The store has one.
+    let bytes = upstream.or(status.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
     let committed = replayed_at.as_ref().map(|(_, at)| wall_clock::epoch(wall_clock::now()) - at);
     let seconds = committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0);
     page.gauge("matriarch_replication_lag_bytes", "WAL that this standby has not replayed yet.", bytes);
@@ -296,6 +297,9 @@ fn statistics(page: &mut MetricsPage, read: &Statistics) {
     page.series("matriarch_dead_rows", "Dead rows in all tables of a database.", "database", dead);
     let disks = read.disks.iter().map(|(path, used)| (path, format!("{used:.4}")));
     page.series("matriarch_disk_used_ratio", "The used part of the disk, from 0 to 1.", "path", disks);
+    let ends = read.certificates.iter().map(|(path, end)| (path, end.to_string()));
+    page.series("matriarch_certificate_end_time", "Epoch seconds at which a certificate ends.", "path", ends);
+    page.gauge("matriarch_approvals_waiting", "Requests that wait for a second person.", read.approvals);
 }
 
 /// Only the leader knows the backups.

@@ -65,6 +65,8 @@ fn function(endpoint: Endpoint, filter: MethodFilter) -> Methods {
         Endpoint::Failsafe => on(filter, get::failsafe),
         Endpoint::Role => on(filter, get::role),
         Endpoint::Why => on(filter, get::why),
+        Endpoint::Report => on(filter, get::report),
+        Endpoint::Overview => on(filter, get::overview),
         Endpoint::OpenApi => on(filter, get::openapi),
         Endpoint::Backups => on(filter, get::backups),
         Endpoint::Backup => on(filter, post::backup),

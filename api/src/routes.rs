@@ -32,6 +32,10 @@ pub enum Endpoint {
     Role,
     /// Returns the last decision and its reason.
     Why,
+    /// Returns what a person on call needs to know of this member.
+    Report,
+    /// Returns the cluster, with the reports of all members.
+    Overview,
     /// Returns the OpenAPI document.
     OpenApi,
     /// Returns the name and the role of the client.
@@ -189,6 +193,18 @@ pub static ROUTES: &[Route] = &[
         Endpoint::Why,
         &[200, 400],
         "The last decision, its reason, and what keeps each member from becoming leader, and what this node has tried for more than a minute without success (`retrying`). ?last=20 and ?since=2026-11-20T09:04:00Z add the decisions before it.",
+    ),
+    open(
+        "/report",
+        Endpoint::Report,
+        &[200],
+        "What a person on call needs to know of this member: problems, disks, connections, slots, certificates and backups.",
+    ),
+    open(
+        "/overview",
+        Endpoint::Overview,
+        &[200],
+        "All that the status page shows: the cluster, its last promotions, and the reports of all members. This member asks the others at most every 5 s.",
     ),
     open("/openapi.json", Endpoint::OpenApi, &[200], "This interface as an OpenAPI 3.1 document."),
     open(

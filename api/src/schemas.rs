@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::overview;
 use crate::routes::Endpoint;
 
 /// A field: its name, its type and one sentence. A name with `?` may be missing.
@@ -35,6 +36,8 @@ pub(crate) fn bodies(endpoint: Endpoint, path: &str) -> EndpointBodies {
         Endpoint::Failsafe => ("", "{string}"),
         Endpoint::Role => ("", "Role"),
         Endpoint::Why => ("", "Why"),
+        Endpoint::Report => ("", "Report"),
+        Endpoint::Overview => ("", "Overview"),
         Endpoint::OpenApi => ("", "{any}"),
         Endpoint::Login => ("", "Login"),
         Endpoint::Backups => ("", "Backups"),
@@ -269,6 +272,8 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
             ("history?", "[Decision]", "Earlier decisions, oldest first, if they were asked for."),
         ],
     ),
+    ("Report", "What a person on call needs to know of one member.", overview::REPORT_FIELDS),
+    ("Overview", "All that the status page shows.", overview::OVERVIEW_FIELDS),
     (
         "Decision",
         "An earlier decision.",

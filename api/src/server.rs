@@ -28,6 +28,7 @@ use tower::Service as _;
 
 use crate::PATRONI_VERSION;
 use crate::access::AccessRules;
+use crate::client::RestClient;
 use crate::command::PendingCommand;
 use crate::connection_limit::{Answered, OpenConnections};
 use crate::identity;
@@ -221,6 +222,12 @@ impl RestServer {
     /// An error of the socket.
     pub fn socket(&self) -> io::Result<OwnedFd> {
         self.listener.try_clone().map(OwnedFd::from)
+    }
+
+    /// Sets the client with which `/overview` asks the other members. Without one, it has only this
+    /// member's report.
+    pub fn ask_members_with(&self, client: RestClient) {
+        self.reload.api_state.reports.client.get_or_init(|| client);
     }
 
     /// Returns a handle to change the settings and read the certificates again.

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::access::AccessRules;
 use crate::command::{CommandReply, PendingCommand, RestCommand};
 use crate::failed_logins::FailedLogins;
+use crate::overview::ReportCache;
 use crate::recording::RecentDecisions;
 use crate::response::ResponseHeaders;
 use crate::server::ServerInputs;
@@ -55,6 +56,7 @@ pub(crate) struct ApiState {
     pub(crate) refusals: Mutex<LogLimit>,
     /// The wrong passwords of each client.
     pub(crate) failed_logins: Mutex<FailedLogins>,
+    pub(crate) reports: ReportCache,
     rendered: ArcSwap<CachedDocument>,
     /// Until then, a failed health check waits: the node has just replaced another daemon.
     starting: Option<Moment>,
@@ -99,6 +101,7 @@ impl ApiState {
             refusals: Mutex::default(),
             failed_logins: Mutex::default(),
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            reports: ReportCache::default(),
             rendered: ArcSwap::from_pointee(rendered),
             starting,
         }

@@ -24,4 +24,8 @@ pub struct Statistics {
     pub rows: BTreeMap<String, (u64, u64)>,
     /// The used part of each disk, from 0 to 1, by a directory on it.
     pub disks: BTreeMap<String, f64>,
+    /// When each certificate file ends, in seconds since 1970.
+    pub certificates: BTreeMap<String, u64>,
+    /// Requests that wait for the approval of a second person.
+    pub approvals: u64,
 }

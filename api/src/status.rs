@@ -443,4 +443,8 @@ pub struct LastDecision {
     pub steps: Vec<String>,
     /// For each member, why it cannot become leader; `None` if it can.
     pub obstacles: BTreeMap<NodeName, Option<String>>,
+    /// Members that the store does not list any more, and whose slots are still kept.
+    pub missing: Vec<NodeName>,
+    /// Other members that the store listed earlier. They may have been removed on purpose.
+    pub former: Vec<NodeName>,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chaos::bench::{self, BenchArgs, load};
 use chaos::cluster::{hosts, process, relay};
-use chaos::demo::{self, table};
+use chaos::demo::{self, live};
 use chaos::drill::DrillArgs;
 use chaos::run::canary::CanaryArgs;
 use chaos::run::command::RunArgs;
@@ -24,12 +24,12 @@ struct ChaosCli {
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
-    /// Shows three nodes behind HAProxy, with a writing client, in a live table.
+    /// Shows three nodes behind HAProxy, with a writing client, in matriarchctl top.
     Demo {
         /// Run one failover only; the exit status says if it succeeded.
         #[arg(long)]
         once: bool,
-        /// With --once: record the table of the failover as a moving picture (SVG).
+        /// With --once: record the view of the failover as a moving picture (SVG).
         #[arg(long, value_name = "FILE", requires = "once")]
         record: Option<PathBuf>,
         /// The coordinator to show.
@@ -144,7 +144,7 @@ async fn obey(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             }
             match once {
                 true => demo::once(program, store, record.as_deref()).await,
-                false => table::watch(program, store).await,
+                false => live::watch(program, store).await,
             }?;
         }
         ChaosCommand::Bench(asked) => tokio::select! {

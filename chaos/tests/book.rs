@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use chaos::cluster::packages::{self, RequiredProgram};
+
 /// The folders with the source code.
 const CRATES: [&str; 5] = ["config/", "dcs/", "api/", "coordinator/", "chaos/"];
 
@@ -180,6 +182,14 @@ async fn the_shipped_haproxy_works_as_printed() {
     let haproxy = &chaos::cluster::setup::tools().await.unwrap().haproxy;
     let done = std::process::Command::new(haproxy).arg("-c").arg("-f").arg(&file).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+}
+
+#[test]
+fn the_alerts_pass_their_tests() {
+    let promtool = packages::get("promtool", RequiredProgram::Prometheus).unwrap();
+    let tests = root().join("packaging/prometheus/alerts-test.yml");
+    let done = std::process::Command::new(promtool).args(["test", "rules"]).arg(tests).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&[done.stdout, done.stderr].concat()));
 }
 
 /// The schema for editors must accept correct files and find mistakes. A library for Python judges.

@@ -89,7 +89,7 @@ tests:
               summary: "b has changed its leader 3 times in an hour"
               action: "Run: matriarchctl history"
 
-  - name: The disk fills, blocks are not in the cache, and rows are dead. Few dead rows are no alert.
+  - name: The disk fills, blocks are not in the cache, and rows are dead. Few dead rows, or those of a replica, are no alert.
     interval: 1m
     input_series:
       - {series: 'matriarch_blocks_hit_total{scope="a",name="n1"}', values: "0+970x120"}
@@ -102,6 +102,10 @@ tests:
       - {series: 'matriarch_dead_rows{scope="a",name="n1",database="old"}', values: "400000x120"}
       - {series: 'matriarch_live_rows{scope="a",name="n1",database="small"}', values: "10x120"}
       - {series: 'matriarch_dead_rows{scope="a",name="n1",database="small"}', values: "90x120"}
+      - {series: 'patroni_primary{scope="a",name="n1"}', values: "1x120"}
+      - {series: 'patroni_primary{scope="a",name="n2"}', values: "0x120"}
+      - {series: 'matriarch_live_rows{scope="a",name="n2",database="old"}', values: "600000x120"}
+      - {series: 'matriarch_dead_rows{scope="a",name="n2",database="old"}', values: "400000x120"}
       - {series: 'matriarch_disk_used_ratio{scope="a",name="n1",path="/data"}', values: "0.85x120"}
     alert_rule_test:
       - eval_time: 100m
@@ -150,6 +154,31 @@ tests:
       - eval_time: 100m
         alertname: DiskNearlyFull
         exp_alerts: []
+  - name: One certificate ends in 20 days, another one in a year. A request waits.
+    interval: 1m
+    input_series:
+      - {series: 'matriarch_certificate_end_time{scope="a",name="n1",path="/old.pem"}', values: "1728060x5"}
+      - {series: 'matriarch_certificate_end_time{scope="a",name="n1",path="/new.pem"}', values: "31536000x5"}
+      - {series: 'matriarch_approvals_waiting{scope="a",name="n1"}', values: "0x5"}
+      - {series: 'matriarch_approvals_waiting{scope="a",name="n2"}', values: "1x5"}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: CertificateEnds
+        exp_alerts:
+          - exp_labels: {scope: a, name: n1, path: /old.pem, severity: warning}
+            exp_annotations:
+              summary: "/old.pem on n1 ends in 20d 0h 0m 0s"
+              action: "Replace the certificate, and run: matriarchctl reload"
+      - eval_time: 1m
+        alertname: CertificateEndsSoon
+        exp_alerts: []
+      - eval_time: 1m
+        alertname: ApprovalWaits
+        exp_alerts:
+          - exp_labels: {scope: a, name: n2, severity: warning}
+            exp_annotations:
+              summary: "A request on n2 (a) waits for a second person"
+              action: "Log in on the status page of that member"
   - name: A backup that is 40 hours old.
     interval: 1h
     input_series:

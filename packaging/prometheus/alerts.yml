@@ -38,6 +38,24 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) tries something again and again without success"
           action: "Run: matriarchctl why. It says the cause and what to do"
+      - alert: ApprovalWaits
+        expr: matriarch_approvals_waiting > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A request on {{ $labels.name }} ({{ $labels.scope }}) waits for a second person"
+          action: "Log in on the status page of that member"
+      - alert: CertificateEnds
+        expr: matriarch_certificate_end_time - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.path }} on {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
+          action: "Replace the certificate, and run: matriarchctl reload"
+      - alert: CertificateEndsSoon
+        expr: matriarch_certificate_end_time - time() < 7 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.path }} on {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
+          action: "Replace the certificate, and run: matriarchctl reload"
       - alert: ReplicaLags
         expr: >-
           (matriarch_replication_lag_seconds > 5 or matriarch_replication_lag_bytes > 100e6)
@@ -138,14 +156,19 @@ groups:
           summary: "Only {{ $value | humanizePercentage }} of the blocks come from the cache of {{ $labels.name }}"
           action: "Look for new queries that read whole tables, or raise shared_buffers"
       - alert: DeadRows
-        expr: matriarch_dead_rows / (matriarch_live_rows + matriarch_dead_rows) > 0.1 and matriarch_dead_rows > 100e3
+        # A replica can still have the numbers of the time when it was the primary.
+        expr: >-
+          matriarch_dead_rows / (matriarch_live_rows + matriarch_dead_rows) > 0.1 and matriarch_dead_rows > 100e3
+          and on (scope, name) patroni_primary == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the rows in database {{ $labels.database }} ({{ $labels.scope }}) are dead"
           action: "Look for old transactions, and at the settings of autovacuum"
       - alert: ManyDeadRows
-        expr: matriarch_dead_rows / (matriarch_live_rows + matriarch_dead_rows) > 0.2 and matriarch_dead_rows > 100e3
+        expr: >-
+          matriarch_dead_rows / (matriarch_live_rows + matriarch_dead_rows) > 0.2 and matriarch_dead_rows > 100e3
+          and on (scope, name) patroni_primary == 1
         for: 1h
         labels: {severity: critical}
         annotations:

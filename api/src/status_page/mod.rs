@@ -10,6 +10,7 @@ use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, REF
 use http::header::{X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
 
 use crate::response::{self, HttpResponse};
+use crate::routes::ROUTES;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -34,8 +35,23 @@ fn digest(text: &str) -> String {
 /// Returns true if a browser opens `/`. Load balancers do not ask for HTML, so for them `/` stays a
 /// health check, as in Patroni.
 pub(crate) fn is_wanted(path: &str, headers: &HeaderMap) -> bool {
-    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    path == "/" && accept.contains("text/html")
+    path == "/" && is_browser(headers)
+}
+
+fn is_browser(headers: &HeaderMap) -> bool {
+    headers
+        .get(ACCEPT)
+        .and_then(|accept| accept.to_str().ok())
+        .is_some_and(|accept| accept.contains("text/html"))
+}
+
+/// Returns a sentence for a browser that opens a folder such as `/postgres/`. Then a proxy has not
+/// removed its own part of the path. The status code is that of the failed health check.
+pub(crate) fn wrong_path(path: &str, headers: &HeaderMap) -> Option<HttpResponse> {
+    let is_known = || ROUTES.iter().any(|route| route.path == path.trim_end_matches('/'));
+    let text = "The status page is at /, but this request has another path. If a proxy is in front, \
+                it must remove its own part of the path before it sends a request to this member.";
+    (path.ends_with('/') && is_browser(headers) && !is_known()).then(|| response::text(503, text))
 }
 
 /// Returns the page. It may not be shown in a frame of another site.

@@ -6,24 +6,42 @@ const byId = id => document.getElementById(id);
 const base = location.pathname.endsWith("/") ? location.pathname : location.pathname + "/";
 const PAUSE = 2000;
 const DEADLINE = 8000;
+// The member needs much time to check a password, so requests for an approval are read less often.
+const PAUSE_OF_APPROVALS = 60000;
+
+const ENDED = "Your login is not valid any more. Nothing was changed. Log in again.";
 
 let login = null;
-let cluster = null;
+let overview = null;
+let approvals = { list: [], due: 0, warnings: "" };
 let silentSince = null;
 const shown = new Map();
 
+// An error whose message is a whole sentence for the reader.
+class Told extends Error {}
+
 async function request(path, options = {}) {
-  const headers = { ...options.headers };
-  if (login && options.authorize) headers.Authorization = login.header;
   const { authorize, ...rest } = options;
+  const headers = { ...options.headers };
+  if (login && authorize) headers.Authorization = login.header;
+  // A proxy may need its cookie. But with cookies, the browser would ask for a refused password itself.
+  const credentials = authorize ? "omit" : "same-origin";
   return fetch(base + path, {
-    cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(DEADLINE), ...rest, headers,
+    cache: "no-store", redirect: "manual", credentials, signal: AbortSignal.timeout(DEADLINE), ...rest, headers,
   });
 }
 
-async function read(path) {
-  const answer = await request(path);
-  return answer.json();
+async function readOverview() {
+  const answer = await request("overview");
+  if (answer.type === "opaqueredirect" || answer.status === 401 || answer.status === 403) {
+    throw new Told("The proxy in front of this member asks for a login: your session has ended. Load the page again.");
+  }
+  if (answer.status >= 502) throw new Error(`the proxy answers ${answer.status}`);
+  const read = await answer.json().catch(() => null);
+  if (!read?.reports) {
+    throw new Told(`${base}overview does not come from matriarch. The proxy must send all paths below ${base} to the member.`);
+  }
+  return read;
 }
 
 function element(name, text, attributes = {}) {
@@ -54,120 +72,198 @@ const ROLES = {
   leader: "PRIMARY (leader)", standby_leader: "standby leader", replica: "replica",
   sync_standby: "replica (synchronous)", quorum_standby: "replica (quorum)",
 };
+const time = seconds => new Date(seconds * 1000).toLocaleString();
+const members = () => overview?.cluster?.members ?? [];
+const reportOf = name => overview.reports.find(report => report.name === name);
+const isSilent = member => overview.silent.includes(member.name);
+// A replica in the state running receives no WAL.
+const follows = member => ["streaming", "in archive recovery"].includes(member.state) && !isSilent(member);
+const secondPrimaries = () => overview.reports.filter(report =>
+  report.writable && overview.store_answers && members().some(member => leads(member) && member.name !== report.name));
 
-function memberRow(member, why) {
-  const row = element("tr");
-  if (leads(member)) row.className = "leader";
-  const name = element("th", null, { scope: "row" });
-  const isHere = member.name === why.name;
-  name.append(isHere || !member.api_url ? member.name : element("a", member.name, { href: new URL("/", member.api_url).href }));
-  if (isHere) name.append(" (this page)");
-  const cell = (title, content, trouble) => {
-    const made = element("td", null, { "data-name": title });
-    if (trouble) made.className = "trouble";
-    made.append(content);
-    return made;
-  };
-  const obstacle = why.obstacles?.[member.name];
+// The address of a member's page. The store may hold any text, so only http and https are accepted.
+function pageOf(member) {
+  try {
+    const url = new URL("/", member.api_url);
+    return ["http:", "https:"].includes(url.protocol) ? url.href : null;
+  } catch {
+    return null;
+  }
+}
+
+// What keeps a member from leading: null if there is nothing, undefined if it is not known. Problems of a host are
+// known only to its own member.
+function obstacleOf(member) {
+  const told = [reportOf(members().find(leads)?.name), reportOf(member.name), overview.reports[0]]
+    .map(report => report?.obstacles[member.name]);
+  return told.find(one => typeof one === "string") ?? told.find(one => one === null);
+}
+
+// The texts of a row of the members. A cell is its title, its text, and whether it shows trouble.
+function memberCells(member) {
+  const report = reportOf(member.name);
+  const obstacle = isSilent(member) ? undefined : obstacleOf(member);
   const canLead = leads(member) ? "It is the leader." : obstacle === null ? "Yes" : obstacle ? `No: ${obstacle}` : "Unknown";
-  row.append(
-    name,
-    cell("Role", element("span", ROLES[member.role] ?? member.role, { class: "role" })),
-    cell("State", member.state + (member.pending_restart ? ", must be restarted" : ""), !isWell(member)),
-    cell("Timeline", String(member.timeline ?? "unknown")),
-    cell("Lag", leads(member) ? "none" : size(member.lag)),
-    cell("Can lead", canLead, typeof obstacle === "string" && !leads(member)),
-  );
+  const disk = Math.max(...Object.values(report?.disks ?? {}));
+  const [used, possible] = report?.connections ?? [];
+  const state = isSilent(member) ? "does not answer" : member.state + (member.pending_restart ? ", must be restarted" : "");
+  const lag = typeof member.replay_lag === "number" ? member.replay_lag : member.lag;
+  return {
+    name: member.name, isHere: member.name === overview.name, page: pageOf(member), leads: leads(member),
+    role: ROLES[member.role] ?? member.role,
+    cells: [
+      ["State", state, leads(member) ? !isWell(member) || isSilent(member) : !follows(member)],
+      ["Timeline", String(member.timeline ?? "unknown")],
+      ["Lag", leads(member) ? "none" : size(lag)],
+      ["Disk", disk >= 0 ? `${Math.round(disk * 100)} % full` : "unknown", disk > 0.8],
+      ["Connections", possible ? `${used} of ${possible}` : "unknown", used > possible * 0.8],
+      ["Can lead", canLead, typeof obstacle === "string" && !leads(member)],
+    ],
+  };
+}
+
+function cell([title, content, trouble]) {
+  const made = element("td", null, { "data-name": title });
+  if (trouble) made.className = "trouble";
+  made.append(content);
+  return made;
+}
+
+function memberRow(member) {
+  const row = element("tr");
+  if (member.leads) row.className = "leader";
+  const name = element("th", null, { scope: "row" });
+  name.append(member.isHere || !member.page ? member.name : element("a", member.name, { href: member.page }));
+  if (member.isHere) name.append(" (this page)");
+  row.append(name, cell(["Role", element("span", member.role, { class: "role" })]), ...member.cells.map(cell));
   return row;
 }
 
-function summary(fresh) {
-  const leader = cluster.members.find(leads);
-  const others = cluster.members.filter(member => !leads(member));
-  const well = others.filter(isWell).length;
-  const replicas = others.length ? ` ${well} of ${others.length} replicas follow it.` : " There are no replicas.";
-  if (!fresh) return ["bad", "This member cannot reach the store. What you see is old."];
-  if (!leader) return ["bad", "There is no leader: the cluster takes no writes."];
+function summary(needsAttention) {
+  if (!overview.cluster) return ["bad", `This member has not read the store yet: ${overview.reports[0].because}.`];
+  const leader = members().find(leads);
+  const others = members().filter(member => !leads(member));
+  const [well, all] = [others.filter(follows).length, others.length + overview.missing.length];
+  const replicas = all ? ` ${well} of ${all} replicas follow it.` : " There are no replicas.";
+  if (!overview.store_answers) {
+    const writer = overview.reports.find(report => report.writable && report.failsafe);
+    const writes = writer ? `${writer.name} goes on taking writes in failsafe mode.` : "The roles below are old.";
+    return ["bad", `This member cannot reach the store. ${writes} See the page: The store is gone.`];
+  }
+  if (!leader) return ["bad", "There is no leader: the cluster takes no writes. See the page: The application cannot write."];
+  const [second] = secondPrimaries();
+  if (second) {
+    return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See the page: Two servers say that they are the primary.`];
+  }
+  if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer.`];
   if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}.`];
   const verb = leader.role === "leader" ? "is the primary and takes writes." : "leads this standby cluster. It takes no writes.";
-  if (cluster.pause) return ["warn", `${leader.name} ${verb}${replicas} The cluster is paused: there is no automatic failover.`];
-  return [well < others.length ? "warn" : "good", `${leader.name} ${verb}${replicas}`];
+  return [well < all || needsAttention ? "warn" : "good", `${leader.name} ${verb}${replicas}`];
 }
 
-function attention(why, approvals) {
-  const list = (why.retrying ?? []).map(one =>
-    `${why.name} has tried since ${new Date(one.since * 1000).toLocaleTimeString()} to ${one.what}: ${one.cause}. ${one.way_out}`);
-  for (const member of cluster.members) {
+function attention() {
+  const list = [];
+  if (overview.cluster?.pause) list.push("The cluster is paused: there is no automatic failover.");
+  for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See the page: A replica is behind, or gone.`);
+  for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or correct the network to its REST port.`);
+  for (const { name, retrying, warnings } of overview.reports) {
+    list.push(...retrying.map(one => `${name} has tried since ${time(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
+  }
+  for (const member of members()) {
     if (member.pending_restart) list.push(`${member.name} must be restarted to use its new settings.`);
   }
-  const planned = cluster.scheduled_switchover;
+  const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best replica"} is planned for ${planned.at}.`);
-  for (const one of approvals) list.push(`${one.by} asks to ${one.act} ${one.object}. Reason: ${one.reason}. It needs an approval until ${one.until}.`);
+  for (const one of approvals.list) list.push(`${one.by} asks to ${one.act} ${one.object}. Reason: ${one.reason}. It needs an approval until ${one.until}.`);
   return list;
 }
 
 const items = list => list.map(text => element("li", text));
 
-function historyRows(history) {
-  return history.slice(-8).reverse().map(([timeline, , reason, time, leader]) => {
+// Fills the table of a section. Without rows, a sentence is shown instead.
+function table(name, list, otherwise) {
+  byId(`${name}-rows`).closest(".scroll").hidden = !list.length;
+  fill(`${name}-none`, list.length ? [] : [otherwise], texts => texts);
+  fill(`${name}-rows`, list, rows => rows.map(cells => {
     const row = element("tr");
-    const when = time ? new Date(time).toLocaleString() : "unknown";
-    const cells = { Time: when, "New leader": leader ?? "unknown", Timeline: String(timeline + 1), Reason: reason };
-    row.append(...Object.entries(cells).map(([name, text]) => element("td", text, { "data-name": name })));
+    row.append(...Object.entries(cells).map(cell));
     return row;
+  }));
+}
+
+const historyRows = () => overview.history.map(([timeline, , reason, at, leader]) => ({
+  Time: at ? new Date(at).toLocaleString() : "unknown", "New leader": leader ?? "unknown", Timeline: String(timeline + 1),
+  // Postgres writes these words at each promotion.
+  Reason: reason.replace(/(; )?no recovery target specified$/, "") || "not known",
+})).reverse();
+
+function slotRows(leader) {
+  return Object.entries(leader?.slots ?? {}).map(([name, kept]) => {
+    const ready = overview.reports.filter(report => report !== leader && report.logical_slots.includes(name));
+    const logical = `logical; a copy is ready on ${ready.map(report => report.name).join(", ") || "no replica"}`;
+    return { Slot: name, Kind: leader.logical_slots.includes(name) ? logical : "physical", "WAL kept": size(kept) };
   });
 }
 
-async function update() {
-  const answer = await request("cluster");
-  // Before this member has read the store, there is no list of members. So show what it waits for.
-  if (!(answer.headers.get("Content-Type") ?? "").includes("json")) {
-    const why = await read("why");
-    byId("here").textContent = `This page comes from ${why.name}.`;
-    byId("summary").textContent = `This member has not read the store yet: ${why.because}.`;
-    byId("summary").className = "bad";
-    return;
-  }
-  const [document_, why, here, history] = await Promise.all([answer.json(), read("why"), read("patroni"), read("history")]);
-  cluster = document_;
-  const waiting = login ? await openApprovals() : [];
-  document.title = `${cluster.scope}: PostgreSQL cluster`;
-  byId("title").textContent = cluster.scope;
-  byId("here").textContent = `This page comes from ${why.name} (${here.role ?? "unknown role"}).`;
-  const [kind, text] = summary(answer.ok);
-  if (byId("summary").textContent !== text) byId("summary").textContent = text;
+function showBackups(leader) {
+  const known = leader?.backups;
+  const rows = (known?.backups ?? []).map(one => ({ Finished: time(one.stop), Kind: one.kind, Size: size(one.size) }));
+  const none = known ? "There is no backup yet." : "matriarch makes no backups of this cluster.";
+  table("backup", rows.reverse(), leader ? none : "Only a leader that answers knows the backups.");
+  const verified = known?.verified;
+  fill("backup-notes", [
+    known?.archived_at && `WAL is archived up to ${time(known.archived_at)}.`,
+    verified && `Verified at ${time(verified.at)}: ${verified.problems.join("; ") || "no damage"}.`,
+    known?.running && `Running since ${time(known.running.since)}: ${known.running.what}.`,
+  ].filter(Boolean), items);
+}
+
+function show() {
+  document.title = `${overview.scope}: PostgreSQL cluster`;
+  fill("title", [overview.scope], texts => texts);
+  fill("here", [`This page comes from ${overview.name}.`], texts => texts);
+  const list = attention();
+  const [kind, text] = summary(list.length);
+  fill("summary", [text], texts => texts);
   byId("summary").className = kind;
-  fill("member-rows", { members: cluster.members, why: { name: why.name, obstacles: why.obstacles } },
-    data => data.members.map(member => memberRow(member, data.why)));
-  const list = attention(why, waiting);
+  byId("details").hidden = false;
   byId("waiting").hidden = !list.length;
   fill("waiting-list", list, items);
-  fill("because", why.because, because => [because]);
-  fill("steps", why.steps ?? [], items);
-  const slots = here.patroni?.logical_slots ?? [];
-  byId("slots").hidden = !slots.length;
-  fill("slot-list", slots, items);
-  fill("history-rows", history, historyRows);
-  fill("actions", [...actions(why.name), ...waiting.map(approval)], list => list.map(button));
+  fill("member-rows", members().map(memberCells), rows => rows.map(memberRow));
+  const former = `Earlier members: ${overview.former.join(", ")}. If one of them should be here, start matriarch on its host.`;
+  fill("former", overview.former.length ? [former] : [], texts => texts);
+  fill("because", overview.reports.map(report => `${report.name}: ${report.because}`).sort(), items);
+  const leader = reportOf(members().find(leads)?.name);
+  table("history", historyRows(), "The leader has never changed.");
+  table("slot", slotRows(leader), leader ? "None. They are read once a minute." : "Only a leader that answers knows the slots.");
+  showBackups(leader);
+  fill("actions", [...actions(), ...approvals.list.map(approval)], all => all.map(button));
+}
+
+async function update() {
+  overview = await readOverview();
+  const warnings = overview.reports[0].warnings.join();
+  if (login && (Date.now() >= approvals.due || warnings !== approvals.warnings)) {
+    approvals = { list: await openApprovals(), due: Date.now() + PAUSE_OF_APPROVALS, warnings };
+  }
+  show();
 }
 
 async function openApprovals() {
   const answer = await request("approvals", { authorize: true });
-  if (answer.status === 401 || answer.status === 403) {
-    logOut("Your login is not valid any more. Log in again.");
-    return [];
-  }
+  if (answer.status === 401) logOut(ENDED);
   const requests = answer.ok ? (await answer.json()).requests : [];
   return requests.filter(one => one.state === "waits");
 }
 
 // The actions that a user with the role operate may start, each with a text that says what will happen.
-function actions(here) {
+function actions() {
+  const { name: here, cluster } = overview;
   if (!login || !cluster) return [];
   const leader = cluster.members.find(leads);
   const list = [];
   if (leader) {
-    for (const member of cluster.members.filter(member => !leads(member) && isWell(member))) {
+    for (const member of cluster.members.filter(member => !leads(member) && follows(member))) {
       list.push({
         name: `Switch over to ${member.name}`, method: "POST", path: "switchover",
         body: { leader: leader.name, candidate: member.name },
@@ -229,21 +325,29 @@ async function run(action) {
       headers: { "Content-Type": "application/json" }, signal: AbortSignal.timeout(120000),
     });
     const text = (await answer.text()).replace(/<[^>]*>/g, " ").trim();
-    if (answer.status === 401) logOut("Your login is not valid any more. Log in again.");
+    if (answer.status === 401) logOut(ENDED);
     else byId("answer").textContent = `${action.name}: ${answer.ok ? "done" : "refused"}. ${action.path === "config" ? "" : text}`;
   } catch (error) {
     byId("answer").textContent = `${action.name}: no answer (${error.message}). Look at the members before you try again.`;
   }
+  approvals.due = 0;
+  await refresh();
 }
 
 function logOut(text) {
   login = null;
+  approvals = { list: [], due: 0, warnings: "" };
+  byId("actions").replaceChildren();
+  shown.delete("actions");
   byId("login").hidden = false;
   byId("operate").hidden = true;
   byId("answer").textContent = text;
 }
 
-byId("logout").addEventListener("click", () => logOut("You are logged out."));
+byId("logout").addEventListener("click", () => {
+  logOut("You are logged out.");
+  byId("user").focus();
+});
 byId("login").addEventListener("submit", async event => {
   event.preventDefault();
   const bytes = new TextEncoder().encode(`${byId("user").value}:${byId("password").value}`);
@@ -258,33 +362,45 @@ byId("login").addEventListener("submit", async event => {
     byId("login").hidden = true;
     byId("operate").hidden = false;
     byId("answer").textContent = "";
-    shown.delete("actions");
-    await update();
+    byId("login-name").focus();
+    await refresh();
   } catch (error) {
     logOut(`The login could not be checked: ${error.message}.`);
   }
 });
 
-function tellSilence(error) {
+function tellProblem(error) {
   silentSince ??= new Date();
-  const others = (cluster?.members ?? []).filter(member => member.api_url).map(member => new URL("/", member.api_url).href);
-  byId("problem").textContent =
-    `This member does not answer since ${silentSince.toLocaleTimeString()} (${error.message}). What you see is old. ` +
-    (others.length ? `Open the page of another member: ${others.join(" ")}` : "Run matriarchctl list on a database server.");
+  const others = members().filter(member => member.name !== overview.name).map(pageOf).filter(Boolean);
+  const text = error instanceof Told ? error.message :
+    `This member does not answer since ${silentSince.toLocaleTimeString()} (${error.message}). ` +
+    (others.length ? "Open the page of another member:" : "Run matriarchctl list on a database server.");
+  fill("problem", { text, pages: error instanceof Told ? [] : others },
+    ({ text, pages }) => [text, ...pages.flatMap(href => [" ", element("a", href, { href })])]);
   byId("problem").hidden = false;
+  fill("summary", [overview ? "What you see below is old." : "The cluster could not be read."], texts => texts);
+  byId("summary").className = "";
+}
+
+async function refresh() {
+  if (document.hidden) return;
+  try {
+    await update();
+    silentSince = null;
+    byId("problem").hidden = true;
+  } catch (error) {
+    tellProblem(error);
+  }
 }
 
 async function loop() {
-  if (!document.hidden) {
-    try {
-      await update();
-      silentSince = null;
-      byId("problem").hidden = true;
-    } catch (error) {
-      tellSilence(error);
-    }
-  }
+  await refresh();
   setTimeout(loop, PAUSE);
 }
-document.addEventListener("visibilitychange", () => { if (!document.hidden) update().catch(tellSilence); });
-loop();
+
+// In an older browser the first sentence of the page stays. It says what to do.
+if (window.AbortSignal?.timeout && window.HTMLDialogElement) {
+  fill("summary", ["Reading the cluster…"], texts => texts);
+  document.addEventListener("visibilitychange", refresh);
+  loop();
+}

@@ -250,6 +250,38 @@ fn value(page: &str, name: &str) -> String {
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
+#[test]
+fn a_replica_that_does_not_stream_has_a_lag() {
+    let mut status = NodeStatus { optime: Some(Lsn(50_331_744 + 700)), ..replica(NOW) };
+    assert_eq!(value(&metrics::page(&status, None, 0, NOW), "matriarch_replication_lag_bytes"), "0");
+    if let Some(api::status::WalPosition::Standby { upstream, .. }) =
+        status.server.as_mut().map(|server| &mut server.position)
+    {
+        *upstream = None;
+    }
+    assert_eq!(value(&metrics::page(&status, None, 0, NOW), "matriarch_replication_lag_bytes"), "700");
+}
+
+#[test]
+fn a_report_warns_only_above_the_limits() {
+    let warnings = |read: Statistics| {
+        api::overview::MemberReport::of(&NodeStatus { statistics: Arc::new(read), ..primary(NOW) }, NOW)
+            .warnings
+    };
+    let read = |connections: u64, disk: f64, end: u64| Statistics {
+        connections,
+        connections_max: 100,
+        disks: [("/data".to_owned(), disk)].into(),
+        certificates: [("/a.pem".to_owned(), end)].into(),
+        ..Statistics::default()
+    };
+    assert_eq!(warnings(read(80, 0.8, u64::MAX)), Vec::<String>::new());
+    let told = warnings(read(81, 0.85, 5)).join("\n");
+    for part in ["is 85 % full", "81 of 100 connections", "/a.pem on node1 has ended"] {
+        assert!(told.contains(part), "{part}: {told}");
+    }
+}
+
 /// P082, P083.
 #[test]
 fn metrics_carry_the_statuss_values() {

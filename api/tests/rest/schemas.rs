@@ -7,7 +7,7 @@ use api::backups::{
     BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoredCopy, RunningBackupWork,
 };
 use api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
-use api::{documents, recording, routes};
+use api::{documents, overview, recording, routes};
 use dcs::{Failover, Moment, Revision, Versioned};
 use serde_json::{Value, json};
 
@@ -169,7 +169,13 @@ fn the_schemas_are_those_of_the_documents() {
         ..BackupCatalog::default()
     };
     judge.accept("Backups", &serde_json::to_string(&backups).unwrap());
+    let leader =
+        NodeStatus { backups: BackupCatalog { read_at: Some(1), ..backups }.into(), ..full(primary(NOW)) };
+    judge.accept("Overview", &overview::document(&leader, Some(&cluster), Default::default(), NOW));
+    judge.accept("Overview", &overview::document(&replica(NOW), None, Default::default(), NOW));
     let names = [
+        "Overview",
+        "Report",
         "Node",
         "Positions",
         "Sender",

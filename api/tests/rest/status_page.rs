@@ -18,6 +18,17 @@ fn a_browser_gets_the_page_and_a_load_balancer_the_health_check() {
     }
 }
 
+#[test]
+fn a_path_of_a_proxy_is_explained_only_to_a_browser() {
+    let served = RestFixture::plain();
+    let (code, _, body) = served.call("GET", "/postgres/", BROWSER, "");
+    assert!(code == 503 && body.contains("remove its own part of the path"), "{code} {body}");
+    for (path, headers) in [("/postgres/", ""), ("/replica/", BROWSER)] {
+        let (_, _, body) = served.call("GET", path, headers, "");
+        assert!(body.starts_with("{\"state\""), "{path}: {body}");
+    }
+}
+
 /// The page works without any other file, and the policy forbids to load one.
 #[test]
 fn the_page_is_small_and_complete() {

@@ -46,6 +46,8 @@ pub enum RequiredProgram {
     Barman,
     /// jq.
     Jq,
+    /// Prometheus with `promtool`, for the alerts.
+    Prometheus,
 }
 
 /// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
@@ -62,40 +64,40 @@ const PACKAGERS: [PackageManager; 5] = [
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq",
+                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus",
     },
     PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus",
     },
     PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfsprogs chromium pgbouncer barman jq",
+                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus",
     },
     PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
     },
     PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
         names: "postgresql etcd haproxy python iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
     },
 ];
 
 impl RequiredProgram {
-    fn all() -> [Self; 14] {
+    fn all() -> [Self; 15] {
         [
             Self::Postgres,
             Self::Etcd,
@@ -111,6 +113,7 @@ impl RequiredProgram {
             Self::Pgbouncer,
             Self::Barman,
             Self::Jq,
+            Self::Prometheus,
         ]
     }
 
@@ -130,6 +133,7 @@ impl RequiredProgram {
             Self::Pgbouncer => "PgBouncer",
             Self::Barman => "Barman",
             Self::Jq => "jq",
+            Self::Prometheus => "promtool",
         }
     }
 }

@@ -3,8 +3,8 @@
 //! Commits wait for one replica (`synchronous_standby_names: ANY 1 (*)`). So no acknowledged row
 //! may be lost, whichever node is killed.
 
+pub mod live;
 pub mod recording;
-pub mod table;
 
 use std::path::Path;
 use std::time::Duration;
@@ -108,7 +108,7 @@ pub async fn prepare(program: HaProgram, store: StoreSpec) -> anyhow::Result<()>
 }
 
 /// Runs one failover under writes: kills the leader's node, waits for a new leader, starts the old
-/// node again. With `record` the table of these seconds is written to this file as a moving picture
+/// node again. With `record` the live view of these seconds is written to this file as a moving picture
 /// (SVG).
 ///
 /// # Errors
@@ -131,7 +131,7 @@ async fn play(program: HaProgram, store: StoreSpec, record: Option<&Path>) -> an
         Some(file) => {
             let outage = tokio::select! {
                 outage = fail_over(&stage, &recorder) => outage?,
-                never = recorder.run(&stage) => match never {},
+                failed = recorder.run(&stage) => match failed? {},
             };
             std::fs::write(file, recorder.svg()).with_context(|| format!("write {}", file.display()))?;
             outage

@@ -1,4 +1,4 @@
-//! Records the live table while a failover is played, and writes it as a moving picture (SVG).
+//! Records the live view while a failover is played, and writes it as a moving picture (SVG).
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use dcs::Moment;
 
 use crate::demo::DemoCluster;
-use crate::demo::table::LiveTable;
+use crate::demo::live::{LiveView, SIZE};
 
 /// Time between two frames.
 const FRAME: Duration = Duration::from_millis(250);
@@ -40,15 +40,20 @@ impl DemoRecorder {
     }
 
     /// Records until the caller drops this future.
-    pub async fn run(&self, stage: &DemoCluster) -> Infallible {
-        let (start, mut pictures) = (Moment::now(), LiveTable::default());
+    ///
+    /// # Errors
+    /// If `matriarchctl top` does not start, or ends.
+    pub async fn run(&self, stage: &DemoCluster) -> anyhow::Result<Infallible> {
+        let (start, mut view) = (Moment::now(), LiveView::open(&stage.cluster, SIZE)?);
         let mut frame = tokio::time::interval(FRAME);
         loop {
-            frame.tick().await;
-            let said = open(&self.said).clone();
-            let at = Moment::now().since(start);
-            let text = pictures.text(stage, &said).await;
-            open(&self.frames).push((at, text));
+            tokio::select! {
+                runs = view.follow() => anyhow::ensure!(runs?, "matriarchctl top has ended"),
+                _ = frame.tick() => {
+                    let text = view.text(&stage.workload, &open(&self.said));
+                    open(&self.frames).push((Moment::now().since(start), text));
+                }
+            }
         }
     }
 

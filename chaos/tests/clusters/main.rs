@@ -76,6 +76,7 @@ mod store_keys;
 mod store_migration;
 mod store_rollback;
 mod switchover;
+mod symptoms;
 mod synchronous;
 mod tablespaces;
 mod takeover;

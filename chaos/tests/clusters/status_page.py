@@ -1,50 +1,127 @@
 """Opens the status page of a member in Chromium and does what a person would do.
 
-Arguments: the browser, the page's address, the name of the first leader, user and password.
-Prints "open" when the page is shown. Then the caller kills the leader. Ends with 0 if the page shows
-the new leader without a reload, and if a switchover by the page works.
+Arguments: the browser, the page's address, the address of a proxy in front of it, the name of the first leader,
+user and password. Prints what the caller has to do next, and waits for a line when that is done. Ends with 0 if
+the page has shown all of it without a reload.
 """
 
 import sys
 
 from playwright.sync_api import expect, sync_playwright
 
-browser, url, first, user, password = sys.argv[1:]
-PATIENCE = 60_000
+chromium, url, proxy, first, user, password = sys.argv[1:]
+expect.set_options(timeout=60_000)
+
+
+def ask(text):
+    print(text, flush=True)
+    sys.stdin.readline()
+
+
+def log_in(page, password):
+    page.fill("#user", user)
+    page.fill("#password", password)
+    page.keyboard.press("Enter")
+
+
+def operate(page, button, consequence):
+    """Presses a button and confirms, with the keyboard. The dialog begins on Cancel."""
+    expect(page.get_by_role("button", name=button)).to_be_visible()
+    page.get_by_role("button", name=button).press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text(consequence)
+    expect(page.get_by_role("button", name="Cancel")).to_be_focused()
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+
+
+def done(page, button, consequence):
+    operate(page, button, consequence)
+    expect(page.locator("#answer")).to_contain_text(button)
+    expect(page.locator("#answer")).to_contain_text(": done.")
+
+
+def other_browsers(browser):
+    backgrounds = set()
+    for scheme in ["dark", "light"]:
+        phone = browser.new_page(viewport={"width": 320, "height": 640}, color_scheme=scheme)
+        phone.goto(url)
+        expect(phone.locator("tr.leader")).to_be_visible()
+        assert phone.evaluate("document.documentElement.scrollWidth") <= 320, "it is wider than a phone"
+        backgrounds.add(phone.evaluate("getComputedStyle(document.body).backgroundColor"))
+        phone.close()
+    assert len(backgrounds) == 2, backgrounds
+    old = browser.new_page()
+    old.add_init_script("delete AbortSignal.timeout")
+    for page in [old, browser.new_page(java_script_enabled=False)]:
+        page.goto(url)
+        expect(page.locator("#summary")).to_contain_text("the browser cannot run this page")
+        page.close()
+
+
+def behind_proxy(browser):
+    page = browser.new_page()
+    for path, text in [
+        ("removed/", "is the primary and takes writes"),
+        ("removed", "is the primary and takes writes"),
+        ("kept/", "it must remove its own part of the path"),
+        ("only-page/", "The proxy must send all paths below /only-page/ to the member"),
+        ("session/", "your session has ended"),
+    ]:
+        page.goto(proxy + path)
+        expect(page.locator("body")).to_contain_text(text)
+    page.close()
+
 
 with sync_playwright() as playwright:
-    page = playwright.chromium.launch(executable_path=browser, args=["--no-sandbox"]).new_page()
+    browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+    other_browsers(browser)
+    behind_proxy(browser)
+
+    page = browser.new_page()
     errors, requests = [], []
     page.on("pageerror", lambda error: errors.append(str(error)))
     page.on("console", lambda line: errors.append(line.text) if "Content Security" in line.text else None)
     page.on("request", lambda request: requests.append(request.url))
-    expect.set_options(timeout=PATIENCE)
-
     page.goto(url)
     summary, leader = page.locator("#summary"), page.locator("tr.leader th")
     expect(summary).to_contain_text(f"{first} is the primary and takes writes. 2 of 2 replicas")
-    print("open", flush=True)
 
-    expect(leader).not_to_contain_text(first)
-    expect(leader).to_have_count(1)
-    expect(summary).to_contain_text("is the primary and takes writes.")
+    ask("kill the leader")
+    expect(summary).to_contain_text("is the primary and takes writes. 1 of 2 replicas")
+    expect(page.locator("#waiting")).to_contain_text(f"{first} is gone")
+    expect(page.locator("#history-rows")).to_contain_text(f"failover from {first}: ")
     second = leader.inner_text().split(" ")[0]
     assert second != first, second
     assert page.locator("#actions button").count() == 0, "without a login the page is read-only"
+    ask("start the old leader")
 
-    page.fill("#user", user)
-    page.fill("#password", "wrong")
-    page.keyboard.press("Enter")
+    log_in(page, "wrong")
     expect(page.locator("#answer")).to_contain_text("refused")
-    page.fill("#password", password)
-    page.keyboard.press("Enter")
-    button = page.locator("#actions button", has_text="Switch over to").first
-    expect(button).to_be_visible()
-    third = button.inner_text().split(" ")[-1]
-    button.click()
-    expect(page.locator("#confirm-text")).to_contain_text(f"{third} becomes the primary. {second} becomes a replica.")
-    page.click("#confirm-yes")
-    expect(leader).to_contain_text(third)
+    log_in(page, password)
+    done(page, f"Switch over to {first}", f"{first} becomes the primary. {second} becomes a replica.")
+    expect(page.locator("#history-rows")).to_contain_text(f"switchover from {second}: an operator asked for it")
+    expect(summary).to_contain_text(f"{first} is the primary and takes writes. 2 of 2 replicas")
+    ask("wait until all are healthy")
+    done(page, "Restart PostgreSQL", "All its connections end.")
+    ask("request an approval")
+    done(page, "Pause", "NO replica takes over")
+    expect(page.locator("#waiting")).to_contain_text("The cluster is paused")
+    done(page, "Approve: unprotect", "alice asked for this.")
+
+    ask("write HTML into the store")
+    expect(page.locator("#member-rows")).to_contain_text("<img src=x onerror=alert(1)>")
+    assert page.locator("img, a[href^=javascript]").count() == 0
+
+    ask("change the password")
+    if page.get_by_role("button", name="Resume").is_visible():
+        operate(page, "Resume", "a replica takes over")
+    expect(page.locator("#answer")).to_contain_text("Your login is not valid any more")
+    expect(page.locator("#user")).to_be_visible()
+
+    ask("kill this member")
+    expect(page.get_by_role("alert")).to_contain_text("This member does not answer")
+    expect(summary).to_contain_text("is old")
+    assert page.locator("#problem a").count() == 2, "it names the pages of the other members"
 
     assert not errors, errors
     outside = [one for one in requests if not one.startswith((url, "data:"))]

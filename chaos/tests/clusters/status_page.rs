@@ -1,48 +1,104 @@
-//! Opens the status page in a real browser while the cluster fails over.
+//! Opens the status page in a real browser while the cluster fails over, also behind a proxy.
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use chaos::cluster::packages::{self, RequiredProgram};
+use chaos::cluster::process::{self, Launch};
 use chaos::cluster::setup::python_with;
-use chaos::{Cluster, Spec};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::Command;
+use chaos::cluster::user::RunAs;
+use chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
 
-use crate::approvals::{ALICE, users};
+use crate::approvals::{ALICE, BOB, call, users, waiting};
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const PATIENCE: Duration = Duration::from_secs(120);
 
-#[tokio::test]
-async fn the_page_follows_a_failover_and_switches_over() {
+/// Starts a script of this folder with Playwright. Its first argument is the browser.
+pub async fn browser(script: &str, args: &[&str]) -> Child {
     let chromium = packages::get("chromium", RequiredProgram::Chromium).unwrap();
     let python = python_with("playwright", "1.66.1").await.unwrap();
-    let cluster = Cluster::healthy(Spec::tested(3).local(&users())).await.unwrap();
+    let mut command = Command::new(python);
+    command.arg(format!("{}/tests/clusters/{script}", env!("CARGO_MANIFEST_DIR"))).arg(chromium).args(args);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.kill_on_drop(true).spawn().unwrap()
+}
+
+/// Starts HAProxy with one correct path to the page, and three that are not. Returns its address.
+async fn proxy(cluster: &Cluster, node: &ClusterNode) -> String {
+    let (at, dir) = (std::net::SocketAddr::from((cluster.net().address(5), 8080)), cluster.dir());
+    let settings = format!(
+        "defaults\n mode http\n timeout connect 10s\n timeout client 1m\n timeout server 1m\n\
+         listen page\n bind {at}\n\
+         \x20http-request return status 404 if {{ path /only-page/overview }}\n\
+         \x20http-request redirect location /sign-in if {{ path /session/overview }}\n\
+         \x20http-request replace-path ^/(removed|only-page|session)/?(.*) /\\2\n\
+         \x20server member {}\n",
+        node.rest
+    );
+    let file = dir.join("proxy.cfg");
+    std::fs::write(&file, settings).unwrap();
+    let args = ["-db".to_owned(), "-f".to_owned(), file.display().to_string()];
+    let (program, log, user) = (&cluster.tools.haproxy, dir.join("proxy.log"), RunAs::choose().unwrap());
+    // The reaper of the cluster ends it.
+    drop(process::spawn(&Launch { program, args: &args, env: &[], dir, log: &log, user: &user }).unwrap());
+    let answers =
+        until(PATIENCE, "the proxy", async || chaos::cluster::http::get(at, "/liveness").await.map(Some));
+    answers.await.unwrap();
+    format!("http://{at}/")
+}
+
+/// Does what the script asks for. `here` serves the page.
+async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted: &str) {
+    match wanted {
+        "kill the leader" => first.kill(),
+        "start the old leader" => {
+            first.start().unwrap();
+            cluster.wait_healthy(PATIENCE).await.unwrap();
+        }
+        "wait until all are healthy" => drop(cluster.wait_healthy(PATIENCE).await.unwrap()),
+        "request an approval" => drop(waiting(here, ALICE, "unprotect").await),
+        "write HTML into the store" => {
+            let state = "<img src=x onerror=alert(1)>";
+            let record = json!({"state": state, "role": "replica", "api_url": "javascript://x/%0Aalert(1)"});
+            cluster.store.put(&cluster.key("members/stranger"), &record.to_string()).await.unwrap();
+        }
+        "change the password" => {
+            let password = api::identity::hash("another password").unwrap().to_string();
+            here.edit(&json!({"matriarch": {"users": {"bob": {"password": password}}}})).unwrap();
+            here.signal(Signal::HUP);
+            let refused = until(PATIENCE, "the new password", async || {
+                Ok((call(here, BOB, "GET", "/login", &json!({})).await.0 == 401).then_some(()))
+            });
+            refused.await.unwrap();
+        }
+        "kill this member" => here.kill(),
+        other => panic!("the script asks for: {other}"),
+    }
+}
+
+#[tokio::test]
+async fn the_page_follows_a_failover_operates_and_tells_what_is_wrong() {
+    let spec = Spec::tested(3).local(&users()).dcs(&json!({"matriarch": {"deletion_protection": true}}));
+    let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/status_page.py");
-    let mut browser = Command::new(python)
-        .arg(script)
-        .arg(chromium)
-        .arg(format!("http://{}/", replicas[0].rest))
-        .args([&leader.name, ALICE.0, ALICE.1])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(browser.stdout.take().unwrap()).lines();
-    let mut errors = browser.stderr.take().unwrap();
+    let here = replicas[0];
+    let (url, proxy) = (format!("http://{}/", here.rest), proxy(&cluster, here).await);
+    let mut person = browser("status_page.py", &[&url, &proxy, &leader.name, BOB.0, BOB.1]).await;
+    let mut lines = BufReader::new(person.stdout.take().unwrap()).lines();
+    let (mut done, mut errors) = (person.stdin.take().unwrap(), person.stderr.take().unwrap());
     let played = async {
-        if lines.next_line().await.unwrap().as_deref() == Some("open") {
-            leader.kill();
-            // The old leader comes back as a replica, so that there is one to switch over to.
-            cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-            leader.start().unwrap();
+        while let Some(wanted) = lines.next_line().await.unwrap() {
+            obey(&cluster, leader, here, &wanted).await;
+            done.write_all(b"\n").await.unwrap();
         }
         let mut text = String::new();
         errors.read_to_string(&mut text).await.unwrap();
-        (browser.wait().await.unwrap(), text)
+        (person.wait().await.unwrap(), text)
     };
-    let (status, text) = tokio::time::timeout(PATIENCE, played).await.unwrap();
-    assert!(status.success(), "{text}\n{}", cluster.report());
+    let (status, text) = tokio::time::timeout(PATIENCE * 4, played).await.unwrap();
+    assert!(status.success(), "{text}");
 }

@@ -321,7 +321,7 @@ async fn switchovers_leave_their_history_and_a_checkpoint() {
         let row = row.as_array().unwrap();
         let [ended, lsn, reason, time, name] = &row[..] else { panic!("{row:?}") };
         assert!(ended.is_u64() && lsn.is_u64() && name.is_string(), "{row:?}");
-        assert_eq!(reason, "no recovery target specified");
+        assert!(reason.as_str().unwrap().ends_with("no recovery target specified"), "{row:?}");
         let (day, rest) = time.as_str().unwrap().split_once('T').unwrap();
         assert!(
             day.len() == 10

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::wall_clock;
 use config::NodeName;
-use dcs::{ClusterView, Epoch, Failover, Moment};
+use dcs::{ClusterView, Epoch, Failover, Moment, Timeline};
 
 /// Texts of `Member::state`, as Patroni writes them.
 const RUNNING: &str = "running";
@@ -65,6 +65,8 @@ struct RecordedLeader {
     down: Option<Moment>,
     /// Its server did the work of a leader.
     served: bool,
+    /// The history has the row of its promotion, or it leads without a promotion.
+    in_history: bool,
     request: Option<Failover>,
 }
 
@@ -75,6 +77,11 @@ impl RecordedLeader {
         self.state.clone_from(&member.state);
         let runs = member.state == RUNNING;
         self.served |= runs && matches!(member.role.as_str(), "primary" | "standby_leader");
+        let last_row = view.history.as_ref().and_then(|rows| rows.last());
+        let next_timeline = last_row.map_or(1, |row| row.timeline.0.saturating_add(1));
+        let has_row = last_row.is_none_or(|row| row.leader.as_deref() == Some(self.name.as_str()))
+            && member.timeline == Some(Timeline(next_timeline));
+        self.in_history |= runs && (member.role == "standby_leader" || (member.role == "primary" && has_row));
         self.down = if runs { None } else { self.down.or(Some(now)) };
     }
 
@@ -129,6 +136,7 @@ impl LastLeader {
                 state: RUNNING.to_owned(),
                 down: None,
                 served: false,
+                in_history: false,
                 request: None,
             };
             self.leading.get_or_insert_with(new).look(view, now);
@@ -138,6 +146,15 @@ impl LastLeader {
     /// The end of the last leader, if this daemon has seen it.
     pub fn outage(&self) -> Option<&Outage> {
         self.outage.as_ref()
+    }
+
+    /// Why the leader has changed, until the history has it. A later promotion of the same leader,
+    /// such as after a restore, has another cause.
+    pub fn cause(&self) -> Option<String> {
+        let is_told = self.leading.as_ref().is_some_and(|leading| leading.in_history);
+        let outage = self.outage.as_ref().filter(|_| !is_told)?;
+        let kind = if outage.planned { "switchover" } else { "failover" };
+        Some(format!("{kind} from {}: {}", outage.from, outage.reason()))
     }
 }
 
@@ -195,6 +212,24 @@ mod tests {
         let outage = last.outage().unwrap();
         assert_eq!(outage.reason(), "Postgres on n1 crashed");
         assert_eq!(outage.duration(at(6)), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn a_cause_is_for_one_row_of_the_history() {
+        let mut last = LastLeader::default();
+        last.look(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
+        let mut promoted = view(Some(("n2", 2)), &[("n1", "crashed"), ("n2", "running")]);
+        let mut look = |view: &mut ClusterView, timeline: u32| {
+            view.members.get_mut(&name("n2")).unwrap().timeline = Some(Timeline(timeline));
+            last.look(view, TTL, at(6));
+            last.cause()
+        };
+        assert_eq!(look(&mut promoted, 2).as_deref(), Some("failover from n1: Postgres on n1 crashed"));
+        let (timeline, lsn, leader) = (Timeline(1), dcs::Lsn(1), Some("n2".to_owned()));
+        promoted.history =
+            Some(vec![dcs::HistoryRow { timeline, lsn, reason: String::new(), timestamp: None, leader }]);
+        assert_eq!(look(&mut promoted, 2), None);
+        assert_eq!(look(&mut promoted, 3), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::data_dir::approvals;
-use crate::events::last_leader::LastLeader;
+use crate::events::last_leader::{LastLeader, Outage};
 use crate::events::queue::{EventQueue, EventReceiver};
 use crate::log::retries::Retries;
 use crate::postgres::{Paths, files, off_loop};
@@ -82,6 +82,7 @@ impl LocalState {
 #[derive(Debug, Clone, Default)]
 pub struct Events {
     local: watch::Sender<LocalState>,
+    cause: watch::Sender<Option<String>>,
 }
 
 impl Events {
@@ -95,19 +96,30 @@ impl Events {
         });
     }
 
+    /// Returns why the last leader does not lead any more, for the history of the cluster. `None`
+    /// if this daemon has not seen it.
+    pub fn cause_of_promotion(&self) -> Option<String> {
+        self.cause.borrow().clone()
+    }
+
     /// Runs as long as the daemon.
     pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
         let mut changes = self.local.subscribe();
         let mut desk: Option<EventDispatcher> = None;
+        let mut last_leader = LastLeader::default();
         loop {
             let local = changes.borrow_and_update().clone();
             let is_on = local.hooks.tell_events();
+            let view = seen.borrow_and_update().view.clone();
+            if let Some(view) = &view {
+                last_leader.look(view, local.ttl, Moment::now());
+                self.cause.send_replace(last_leader.cause());
+            }
             let wake = if is_on {
                 let desk =
                     desk.get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
-                let view = seen.borrow_and_update().view.clone();
                 let waiting = waiting(&paths).await;
-                desk.look(&local, view.as_deref(), &waiting);
+                desk.look(&local, view.as_deref(), &waiting, last_leader.outage());
                 desk.book.next_try().min(Moment::now() + PAUSE)
             } else {
                 desk = None;
@@ -116,7 +128,7 @@ impl Events {
             tokio::select! {
                 // The sender is in `self`.
                 _ = changes.changed() => {}
-                Ok(()) = seen.changed(), if is_on => {}
+                Ok(()) = seen.changed() => {}
                 () = settle(desk.as_mut()) => {}
                 () = tokio::time::sleep(Moment::now().until(wake)), if is_on => {}
             }
@@ -143,7 +155,6 @@ async fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
 struct EventDispatcher {
     file: PathBuf,
     book: EventQueue,
-    last_leader: LastLeader,
     /// The content that the file has, or gets now.
     saved: Vec<u8>,
     /// Before this time it is not written again.
@@ -158,17 +169,20 @@ impl EventDispatcher {
         let file = paths.beside(".events");
         let book = EventQueue::load(&file, scope);
         let (saving, sending) = (JoinSet::new(), JoinSet::new());
-        let (saved, save_at, last_leader) = (Vec::new(), Moment::default(), LastLeader::default());
-        Self { file, book, last_leader, saved, save_at, saving, sending, retries }
+        let (saved, save_at) = (Vec::new(), Moment::default());
+        Self { file, book, saved, save_at, saving, sending, retries }
     }
 
     /// Finds new events, saves them, and begins to send what is due.
-    fn look(&mut self, local: &LocalState, view: Option<&dcs::ClusterView>, waiting: &[ApprovalRequest]) {
+    fn look(
+        &mut self,
+        local: &LocalState,
+        view: Option<&dcs::ClusterView>,
+        waiting: &[ApprovalRequest],
+        outage: Option<&Outage>,
+    ) {
         let now = Moment::now();
-        if let Some(view) = view {
-            self.last_leader.look(view, local.ttl, now);
-        }
-        self.book.look(local, view, waiting, self.last_leader.outage(), now);
+        self.book.look(local, view, waiting, outage, now);
         let text = serde_json::to_vec(&self.book).unwrap_or_default();
         if self.saving.is_empty() && self.saved != text && self.save_at <= now {
             self.saved.clone_from(&text);

@@ -373,6 +373,7 @@ impl Node {
             timeline,
             &known,
             self.config.settings.node.name.as_str(),
+            self.publisher.events.cause_of_promotion().as_deref(),
             self.config.settings.cluster.max_timelines_history,
         )?;
         if rows != known

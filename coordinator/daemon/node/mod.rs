@@ -2,6 +2,7 @@
 //! steps.
 
 pub(crate) mod callbacks;
+mod certificates;
 pub(crate) mod configuration;
 pub(crate) mod decisions;
 pub(crate) mod execute;

@@ -1,5 +1,5 @@
 //! Reads the values for alerts once a minute, in the background: connections, cache, slots, dead
-//! rows and disks.
+//! rows, disks, certificates and approvals.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,9 @@ use api::statistics::Statistics;
 use dcs::Moment;
 use tokio::task::JoinSet;
 
+use crate::data_dir::approvals;
 use crate::jobs::JobContext;
+use crate::node::certificates::{self, CertificateFile};
 use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::postgres::{ConnectTarget, off_loop};
 
@@ -37,6 +39,9 @@ const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
      CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
      ELSE pg_catalog.pg_current_wal_lsn() END, restart_lsn))::int8 \
      FROM pg_catalog.pg_replication_slots WHERE restart_lsn IS NOT NULL";
+/// The certificate of the server, if it uses TLS.
+const CERTIFICATE: &str =
+    "SELECT pg_catalog.current_setting('ssl_cert_file') WHERE pg_catalog.current_setting('ssl')::bool";
 const NAMES: &str = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate \
      ORDER BY oid";
 const ROWS: &str = "SELECT pg_catalog.sum(n_live_tup)::int8, pg_catalog.sum(n_dead_tup)::int8 \
@@ -95,9 +100,22 @@ impl StatisticsReader {
 
 /// Reads all values. Values that cannot be read now are left out.
 async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Statistics {
-    let data_dir = context.settings.paths.data_dir.clone();
-    let disks = off_loop(move || Ok(disks(&data_dir))).await.unwrap_or_default();
-    let mut read = Statistics { disks, rows: last.rows.clone(), ..Statistics::default() };
+    let paths = context.settings.paths.clone();
+    let mut files = certificates::configured(&context.settings.node);
+    if let Some(session) = &context.session {
+        let named = session.simple(CERTIFICATE).await.unwrap_or_default().into_iter().flatten().flatten();
+        // A relative path is below the data directory.
+        files.extend(named.map(|path| CertificateFile::Chain(paths.data_dir.join(path))));
+    }
+    let from_files = off_loop(move || {
+        Ok(Statistics {
+            disks: disks(&paths.data_dir),
+            certificates: certificates::ends(&files),
+            approvals: approvals::waiting(&paths).len().try_into().unwrap_or_default(),
+            ..Statistics::default()
+        })
+    });
+    let mut read = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
     let Some(session) = &context.session else { return read };
     if let Err(error) = server(session, &mut read).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
@@ -150,9 +168,23 @@ fn disks(data_dir: &Path) -> BTreeMap<String, f64> {
     let mut disks = BTreeMap::new();
     for path in [data_dir.to_owned(), data_dir.join("pg_wal")] {
         let Ok(found) = rustix::fs::statvfs(&path) else { continue };
-        #[allow(clippy::cast_precision_loss, reason = "a share needs no 53 bits")]
-        let used = 1.0 - found.f_bavail as f64 / found.f_blocks.max(1) as f64;
-        disks.insert(path.display().to_string(), used);
+        disks.insert(path.display().to_string(), used_part(found.f_blocks, found.f_bfree, found.f_bavail));
     }
     disks
+}
+
+/// Returns the used part as `df` does. Blocks that are reserved for root are neither used nor available.
+#[allow(clippy::cast_precision_loss, reason = "a share needs no 53 bits")]
+fn used_part(blocks: u64, free: u64, available: u64) -> f64 {
+    let used = blocks.saturating_sub(free);
+    used as f64 / used.saturating_add(available).max(1) as f64
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn reserved_blocks_are_not_used() {
+        assert_eq!(super::used_part(250, 210, 40), 0.5);
+        assert_eq!(super::used_part(250, 10, 0), 1.0);
+    }
 }

@@ -122,13 +122,15 @@ pub fn switches(paths: &Paths, timeline: Timeline) -> Vec<(Timeline, Lsn)> {
     switches.iter().map(|switch| (switch.timeline, switch.at)).collect()
 }
 
-/// Builds the `history` key for a leader on `timeline` from the local history file. Known times and
-/// names are kept. A new last row gets the name of this node (as in Patroni).
+/// Builds the `history` key for a leader on `timeline` from the local history file. Known times,
+/// names and reasons are kept. A new last row gets the name of this node (as in Patroni), and `cause`
+/// before the reason that Postgres wrote.
 pub fn history_rows(
     paths: &Paths,
     timeline: Timeline,
     known: &[HistoryRow],
     me: &str,
+    cause: Option<&str>,
     keep: usize,
 ) -> anyhow::Result<Vec<HistoryRow>> {
     if timeline.0 <= 1 {
@@ -157,6 +159,7 @@ pub fn history_rows(
     for (at, row) in rows.iter_mut().enumerate() {
         let before = known.iter().find(|old| old.timeline == row.timeline && old.lsn == row.lsn);
         if let Some(before) = before {
+            row.reason.clone_from(&before.reason);
             row.timestamp.clone_from(&before.timestamp);
             row.leader.clone_from(&before.leader);
         }
@@ -164,6 +167,12 @@ pub fn history_rows(
             row.timestamp =
                 Some(modified(&paths.data_dir.join(format!("pg_wal/{:08X}.history", timeline.0))));
             row.leader = Some(me.to_owned());
+            // Only the end of the reason is free in a row that was left out: readers know it by its start.
+            row.reason = match cause {
+                Some(cause) if row.reason.starts_with(LEFT_OUT) => format!("{}; {cause}", row.reason),
+                Some(cause) => format!("{cause}; {}", row.reason),
+                None => std::mem::take(&mut row.reason),
+            };
         }
     }
     if keep > 0 && rows.len() > keep {

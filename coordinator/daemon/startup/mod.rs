@@ -323,6 +323,7 @@ impl RestParts<'_> {
             None => RestServer::bind(&settings, inputs)?,
         };
         lease.flags.fence.keep_rest_port(server.socket().ok());
+        server.ask_members_with(client.clone());
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
         let serving = server.start(ended)?;

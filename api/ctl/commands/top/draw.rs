@@ -1,11 +1,13 @@
 //! Draws the view of `top`. It has only letters and no lines, so that it works on each terminal.
 
+use api::overview::MemberReport;
 use dcs::Moment;
-use ratatui::Frame;
+use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::Paragraph;
+use ratatui::{Frame, Terminal};
 
 use crate::cluster::members::{ListedMember, LsnAndLag};
 use crate::commands::top::state::{Pane, TopState};
@@ -62,6 +64,15 @@ pub fn draw(top: &mut TopState, frame: &mut Frame, now: Moment) {
         _ => "w why   s switchover   e events   ? help   q quit",
     };
     frame.render_widget(Line::styled(format!("{keys:width$}"), Modifier::REVERSED), below);
+}
+
+/// Draws the view without a terminal, and returns its lines without spaces at their ends.
+pub fn text(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> String {
+    let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
+    let Ok(drawn) = terminal.draw(|frame| draw(top, frame, now));
+    let rows = drawn.buffer.content().chunks(usize::from(width.max(1)));
+    let lines = rows.map(|row| row.iter().map(|cell| cell.symbol()).collect());
+    lines.map(|line: String| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
 /// Breaks long lines between words.
@@ -201,8 +212,38 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
             let at = change.timestamp.as_deref().map_or("unknown time".to_owned(), time::local);
             let at = at.split('.').next().unwrap_or_default().to_owned();
             let leader = change.leader.as_deref().unwrap_or("unknown");
-            Line::from(format!("{at}  {leader}  timeline {}", change.timeline.0.saturating_add(1)))
+            let reason =
+                change.reason.trim_end_matches("no recovery target specified").trim_end_matches("; ");
+            Line::from(format!("{at}  {leader}  timeline {}  {reason}", change.timeline.0.saturating_add(1)))
         }));
+    }
+    let reports = top.picture.reports.iter();
+    if let Some(report) =
+        top.leader().and_then(|leader| reports.into_iter().find(|one| one.name == leader.name))
+    {
+        lines.extend(slots_and_backups(report));
+    }
+    lines
+}
+
+/// The replication slots of the leader, and its last backups.
+fn slots_and_backups(report: &MemberReport) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    if !report.slots.is_empty() {
+        let slots: Vec<String> =
+            report.slots.iter().map(|(name, kept)| format!("{name} {}", size(*kept))).collect();
+        lines.extend([Line::default(), title("WAL THAT SLOTS KEEP"), Line::from(slots.join(", "))]);
+    }
+    if let Some(known) = &report.backups {
+        lines.extend([Line::default(), title("LAST BACKUPS")]);
+        lines.extend(
+            known
+                .backups
+                .iter()
+                .rev()
+                .map(|one| Line::from(format!("{}  {}  {}", one.label, one.kind, size(one.size)))),
+        );
+        lines.extend(known.backups.is_empty().then(|| Line::from("There is none yet.")));
     }
     lines
 }
@@ -233,12 +274,15 @@ fn lag(member: &ListedMember) -> String {
     }
     let known = [&member.replay, &member.position, &member.receive];
     let known = known.into_iter().flatten().find_map(|LsnAndLag(place)| place.as_ref());
-    match known {
-        None => "unknown".to_owned(),
-        Some((_, bytes @ ..1024)) => format!("{bytes} B"),
-        Some((_, bytes @ ..1_048_576)) => format!("{} kB", bytes >> 10),
-        Some((_, bytes @ ..10_737_418_240)) => format!("{} MB", bytes >> 20),
-        Some((_, bytes)) => format!("{} GB", bytes >> 30),
+    known.map_or_else(|| "unknown".to_owned(), |(_, bytes)| size(*bytes))
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        ..1024 => format!("{bytes} B"),
+        1024..1_048_576 => format!("{} kB", bytes >> 10),
+        1_048_576..10_737_418_240 => format!("{} MB", bytes >> 20),
+        _ => format!("{} GB", bytes >> 30),
     }
 }
 

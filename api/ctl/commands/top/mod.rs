@@ -7,7 +7,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -15,7 +15,7 @@ use dcs::Moment;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event, KeyEventKind};
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -29,40 +29,69 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The ages on the screen are updated after this time.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The terminal while the view is open. Dropping it restores the terminal, and so does a panic.
-struct Screen(DefaultTerminal);
+/// Where the view is shown. Dropping it restores the terminal, and so does a panic.
+enum Screen {
+    Terminal(DefaultTerminal),
+    /// Standard output, with the text that was printed last.
+    Batch(String),
+}
 
 impl Screen {
-    fn open() -> anyhow::Result<Self> {
-        let screen = ratatui::try_init().map(Self);
+    fn open(batch: bool) -> anyhow::Result<Self> {
+        if batch {
+            prompt::keep_notes(true);
+            return Ok(Self::Batch(String::new()));
+        }
+        let screen = ratatui::try_init().map(Self::Terminal);
         match screen {
             Ok(_) => drop(prompt::keep_notes(true)),
             Err(_) => ratatui::restore(),
         }
         screen.context("the terminal cannot show a full-screen view: run matriarchctl list")
     }
+
+    fn show(&mut self, state: &mut TopState) -> anyhow::Result<()> {
+        match self {
+            Self::Terminal(terminal) => drop(terminal.draw(|frame| draw::draw(state, frame, Moment::now()))?),
+            Self::Batch(last) => {
+                let asked =
+                    |name: &str| std::env::var(name).ok()?.parse::<u16>().ok().map(|size| size.clamp(1, 500));
+                let size = (asked("COLUMNS").unwrap_or(100), asked("LINES").unwrap_or(24));
+                let text = draw::text(state, size, Moment::now());
+                if text != *last {
+                    prompt::say(format!("{text}\n\x0c"))?;
+                    *last = text;
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
         prompt::keep_notes(false);
-        ratatui::restore();
+        if matches!(self, Self::Terminal(_)) {
+            ratatui::restore();
+        }
     }
 }
 
-/// Shows the cluster until `q`, Ctrl-C or a signal.
+/// Shows the cluster until `q`, Ctrl-C or a signal. With `batch` it needs no terminal, and also ends
+/// at the end of standard input.
 ///
 /// # Errors
 /// If there is no terminal, or it cannot be used.
-pub async fn top(access: &ClusterAccess) -> anyhow::Result<()> {
-    if report::is_on() || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
+pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
+    let has_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
+    if report::is_on() || !(batch || has_terminal) {
         bail!("top needs a terminal: run it in one, or run matriarchctl list");
     }
     let (mut end, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let mut state = TopState::new(access.cluster(), !no_color);
-    let mut screen = Screen::open()?;
-    let mut events = events();
+    let mut screen = Screen::open(batch)?;
+    let mut events = events(batch);
     let (tell, mut news) = mpsc::unbounded_channel();
     let reading = async {
         let mut reader = read::TopReader::new(access);
@@ -75,7 +104,7 @@ pub async fn top(access: &ClusterAccess) -> anyhow::Result<()> {
     let mut actions = FuturesUnordered::new();
     let mut tick = tokio::time::interval(TICK);
     loop {
-        screen.0.draw(|frame| draw::draw(&mut state, frame, Moment::now()))?;
+        screen.show(&mut state)?;
         tokio::select! {
             () = &mut reading => return Ok(()),
             Some(picture) = news.recv() => state.update(picture, Moment::now()),
@@ -101,10 +130,19 @@ pub async fn top(access: &ClusterAccess) -> anyhow::Result<()> {
 }
 
 /// Reads keys in a thread, because reading from a terminal blocks. It ends with the process.
-fn events() -> mpsc::UnboundedReceiver<Event> {
+fn events(batch: bool) -> mpsc::UnboundedReceiver<Event> {
     let (send, receive) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
-        while let Ok(event) = event::read() {
+        let read = || -> std::io::Result<Event> {
+            if !batch {
+                return event::read();
+            }
+            let mut key = [0];
+            std::io::stdin().read_exact(&mut key)?;
+            let [key] = key;
+            Ok(Event::Key(if key == 0x1b { KeyCode::Esc } else { KeyCode::Char(key.into()) }.into()))
+        };
+        while let Ok(event) = read() {
             if send.send(event).is_err() {
                 return;
             }

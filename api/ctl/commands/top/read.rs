@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::overview::MemberReport;
 use dcs::HistoryRow;
 use futures::future::join_all;
 use http::Method;
@@ -26,6 +27,8 @@ pub struct TopSnapshot {
     pub member_list: MemberList,
     /// The answer of each member to `GET /why`. Members that did not answer are missing.
     pub answers: BTreeMap<String, Value>,
+    /// The answers to `GET /report`.
+    pub reports: Vec<MemberReport>,
     /// The past promotions, oldest first. `None` if the store could not be read.
     pub history: Option<Vec<HistoryRow>>,
     /// Requests that wait for an approval, one sentence each.
@@ -62,7 +65,12 @@ impl<'a> TopReader<'a> {
         self.notes.extend(told);
         let members = &seen.member_list.members;
         let question = format!("why?last={DECISIONS}");
-        let said = join_all(members.iter().map(|member| self.ask(member, &question))).await;
+        let said = join_all(members.iter().map(|member| self.ask(member, &question)));
+        let reports =
+            join_all(members.iter().map(|member| async {
+                MemberReport::read(&self.ask(member, "report").await?, &member.name)
+            }));
+        let (said, reports) = futures::join!(said, reports);
         let answers =
             members.iter().zip(said).filter_map(|(member, said)| Some((member.name.clone(), said?)));
         let answers = answers.collect();
@@ -74,6 +82,7 @@ impl<'a> TopReader<'a> {
         self.round = self.round.wrapping_add(1);
         Ok(TopSnapshot {
             answers,
+            reports: reports.into_iter().flatten().collect(),
             history: seen.history().map(<[_]>::to_vec),
             approvals: self.approvals.clone(),
             notes: self.notes.clone(),

@@ -266,6 +266,15 @@ impl TopState {
                 list.push(format!("{name} must be restarted to use its new settings"));
             }
         }
+        for report in &self.picture.reports {
+            if report.writable && self.leader().is_some_and(|leader| leader.name != report.name) {
+                list.push(format!(
+                    "{} takes writes, but it is not the leader. See the page: Two servers say that they are the primary.",
+                    report.name
+                ));
+            }
+            list.extend(report.warnings.iter().cloned());
+        }
         if let Some(planned) = &self.picture.member_list.switchover {
             let from = planned.from.as_deref().unwrap_or("the leader");
             let to = planned.to.as_deref().unwrap_or("the best replica");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::overview::MemberReport;
 use dcs::{HistoryRow, Lsn, Moment, Timeline};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -10,7 +11,7 @@ use ratatui::style::Color;
 use serde_json::{Value, json};
 
 use crate::cluster::members::MemberList;
-use crate::commands::top::draw::draw;
+use crate::commands::top::draw::{draw, text};
 use crate::commands::top::read::TopSnapshot;
 use crate::commands::top::state::{KeyAction, Pane, TopState};
 
@@ -45,13 +46,8 @@ fn view(picture: TopSnapshot) -> TopState {
 }
 
 /// The screen after `seconds`, without trailing spaces.
-fn screen(top: &mut TopState, (width, height): (u16, u16), seconds: u64) -> String {
-    let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    let now = Moment::default() + Duration::from_secs(seconds);
-    terminal.draw(|frame| draw(top, frame, now)).unwrap();
-    let cells = terminal.backend().buffer().content();
-    let lines = cells.chunks(usize::from(width)).map(|row| row.iter().map(|cell| cell.symbol()).collect());
-    lines.map(|line: String| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+fn screen(top: &mut TopState, size: (u16, u16), seconds: u64) -> String {
+    text(top, size, Moment::default() + Duration::from_secs(seconds))
 }
 
 fn press(top: &mut TopState, keys: &str) -> KeyAction {
@@ -75,6 +71,24 @@ LAST CHANGES OF THE LEADER";
     assert!(shown.starts_with(expected), "{shown}");
     assert!(shown.contains("n1  timeline 2\n"), "{shown}");
     assert!(shown.ends_with("w why   s switchover   e events   ? help   q quit"), "{shown}");
+}
+
+#[test]
+fn reasons_slots_and_a_second_primary_are_shown() {
+    let mut read = picture();
+    read.history.as_mut().unwrap()[0].reason =
+        "failover from n2: it crashed; no recovery target specified".to_owned();
+    let writes =
+        |name: &str| MemberReport { name: name.to_owned(), writable: true, ..MemberReport::default() };
+    let leader = MemberReport { slots: [("shop".to_owned(), 3 << 20)].into(), ..writes("n1") };
+    read.reports = vec![leader, MemberReport { warnings: vec!["A warning.".to_owned()], ..writes("n3") }];
+    let shown = screen(&mut view(read), (120, 30), 0);
+    for part in
+        ["timeline 2  failover from n2: it crashed\n", "shop 3 MB", "- n3 takes writes, but", "- A warning."]
+    {
+        assert!(shown.contains(part), "{part}:\n{shown}");
+    }
+    assert!(!shown.contains("n1 takes writes, but"), "{shown}");
 }
 
 #[test]

@@ -11,8 +11,9 @@ use std::time::Duration;
 use api::status::{LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, WalPosition};
 use api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use config::{NodeName, SynchronousMode};
+use coordinator::tags::slot_name;
 use coordinator::{DataDirState, Obstacle, ProcessState, StopIntent, Task};
-use dcs::{Member, Moment, StoreSession};
+use dcs::{ClusterView, Member, Moment, StoreSession};
 use tokio::sync::watch;
 
 use crate::events::Events;
@@ -140,7 +141,7 @@ impl Node {
             loop_wait: cluster.loop_wait,
             maximum_lag: cluster.maximum_lag_on_failover,
             last_cycle: now,
-            why: self.why(obstacles),
+            why: self.why(obstacles, &view),
             guard: self.lease.flags.fence.guard(),
             store_full: self.publisher.writes.full,
             silent_voters: self.store.connection.silent_voters(),
@@ -173,14 +174,19 @@ impl Node {
         }
     }
 
-    fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) -> LastDecision {
+    fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>, view: &ClusterView) -> LastDecision {
         let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
         if because != self.publisher.writes.because {
             self.publisher.writes.because.clone_from(&because);
             self.publisher.writes.why_since =
                 u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
         }
+        let unlisted = self.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
+        let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
+        let (missing, former) = unlisted.cloned().partition(has_slot);
         LastDecision {
+            missing,
+            former,
             since: self.publisher.writes.why_since,
             because,
             steps: self
