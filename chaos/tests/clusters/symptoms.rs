@@ -19,7 +19,7 @@ use tokio::process::{Child, ChildStdout};
 use crate::status_page::browser;
 
 const PAGE: &str = include_str!("../../../docs/src/operate/symptoms.md");
-const PATIENCE: Duration = Duration::from_secs(150);
+const PATIENCE: Duration = Duration::from_secs(120);
 const LIST: &str = "matriarchctl list";
 const RESUME: &str = "matriarchctl resume --wait";
 
@@ -149,7 +149,7 @@ async fn two_primaries(person: &mut OnCall<'_>) {
 
     third.kill_coordinator();
     third.sql("select pg_promote()").await.unwrap();
-    person.sees(leader, &format!("{} does not answer", third.name)).await;
+    person.sees(leader, &format!("{} is gone", third.name)).await;
     person.plays("systemctl restart matriarch");
     third.start().unwrap();
 }
@@ -179,7 +179,7 @@ async fn no_failover(person: &mut OnCall<'_>) {
     third.kill();
     forbid(second, false);
     person.runs(second, "matriarchctl reload CLUSTER NODE", "").await;
-    person.sees(second, "behind").await;
+    person.sees(second, "maximum_lag_on_failover is").await;
     person.runs(second, "matriarchctl failover --candidate NODE", "").await;
     person.writes_again(old).await;
     forbid(third, false);

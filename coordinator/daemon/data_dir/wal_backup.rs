@@ -70,34 +70,40 @@ pub fn saved_wal(
     if let Some(directory) = made_before(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
     }
+    let wal = paths.data_dir.join("pg_wal");
+    // Look for a gap first. Otherwise each new attempt would leave another copy, until the disk is full.
+    let names = needed_files(&wal, control.wal_segment_size.max(1), from);
+    let names = names.map_err(files("reading the WAL that a repair may discard in", &wal))?;
     let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
     let target = begun.path().join("pg_wal");
-    let wal = paths.data_dir.join("pg_wal");
     let copy_all = || {
         make_private(&target)?;
         make_private(&begun.path().join("global"))?;
-        let size = control.wal_segment_size.max(1);
-        let first = from.map_or(0, |from| from.0 / size);
-        let mut numbers = Vec::new();
-        for entry in fs::read_dir(&wal)? {
-            let name = entry?.file_name();
-            let Some(name) = name.to_str() else { continue };
-            let path = wal.join(name);
-            match segment_number(name, size) {
-                Some(number) if number >= first && is_in_use(&path, number * size)? => {
-                    copy(&path, &target.join(name))?;
-                    numbers.push(number);
-                }
-                None if name.ends_with(".history") => copy(&path, &target.join(name))?,
-                _ => {}
-            }
-        }
+        names.iter().try_for_each(|name| copy(&wal.join(name), &target.join(name)))?;
         copy(&paths.data_dir.join(CONTROL), &begun.path().join(CONTROL))?;
-        write(&begun.entry().join(SUMMARY), text.as_bytes(), 0o600)?;
-        without_gap(numbers, from.map(|_| first))
+        write(&begun.entry().join(SUMMARY), text.as_bytes(), 0o600)
     };
     copy_all().map_err(files("copying the WAL that a repair may discard into", begun.entry()))?;
     Ok(WalBackup { directory: begun.keep(paths, None)? })
+}
+
+/// Returns the names of the history files, and of the segments from `from` on. Fails if a segment is
+/// missing between them.
+fn needed_files(wal: &Path, size: u64, from: Option<Lsn>) -> io::Result<Vec<String>> {
+    let first = from.map(|from| from.0 / size);
+    let (mut names, mut numbers) = (Vec::new(), Vec::new());
+    for entry in fs::read_dir(wal)? {
+        let Ok(name) = entry?.file_name().into_string() else { continue };
+        match segment_number(&name, size) {
+            Some(number) if Some(number) >= first && is_in_use(&wal.join(&name), number * size)? => {
+                numbers.push(number);
+                names.push(name);
+            }
+            None if name.ends_with(".history") => names.push(name),
+            _ => {}
+        }
+    }
+    without_gap(numbers, first).map(|()| names)
 }
 
 /// Returns an existing entry with the same copy. An equal control file shows that no server has run
@@ -151,7 +157,10 @@ fn without_gap(mut numbers: Vec<u64>, first: Option<u64>) -> io::Result<()> {
     if begins && !has_gap && !numbers.is_empty() {
         return Ok(());
     }
-    Err(io::Error::other("a segment is missing from pg_wal"))
+    let from = first.map(|first| format!(" from number {first:X} on")).unwrap_or_default();
+    Err(io::Error::other(format!(
+        "a segment is missing{from}, there are only {numbers:X?}: make a new copy with matriarchctl reinit"
+    )))
 }
 
 /// Returns the segment number from the file name, or `None` for other files.

@@ -208,6 +208,42 @@ pub async fn last_checkpoint(context: &JobContext) {
     }
 }
 
+/// The file that makes `restore_command` fail once, relative to the data directory.
+const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
+
+/// Hides a timeline of the archive that is newer than the leader's from a standby that starts now. A
+/// second primary has archived it. The standby would choose it as the latest one, and then fail at each
+/// start or follow the wrong primary.
+///
+/// `restore_command` fails only once for this file, so a later promotion sees that the number is used.
+///
+/// # Errors
+/// Fails if the file of an earlier start cannot be removed.
+pub async fn hide_foreign_timeline(context: &JobContext, conf: &mut Conf) -> io::Result<()> {
+    let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
+    let command = conf.recovery.as_mut().and_then(|recovery| recovery.get_mut(RESTORE));
+    let (Some(timeline), Some(command)) = (leader.and_then(|leader| leader.timeline), command) else {
+        return Ok(());
+    };
+    let (paths, name) = (&context.settings.paths, format!("{:08X}.history", timeline.0.saturating_add(1)));
+    if command.is_empty() {
+        return Ok(());
+    }
+    // The fetched file is itself the mark.
+    let mark = paths.data_dir.join(SKIP_HISTORY);
+    let removed = mark.clone();
+    off_loop(move || files::remove(&removed)).await?;
+    let fetched = shell(paths, command, &name, SKIP_HISTORY).run(HUNG).await;
+    if !fetched.is_ok_and(|output| output.code == Some(0)) {
+        return off_loop(move || files::remove(&mark).map(drop)).await;
+    }
+    tracing::warn!(
+        "the archive has {name}, but the leader is on timeline {timeline}: this standby does not follow it"
+    );
+    *command = format!("if test %f = {name} && rm {SKIP_HISTORY} 2>/dev/null; then exit 1; fi; {command}");
+    Ok(())
+}
+
 /// Makes `restore_command` fail for damaged WAL files. At the end of recovery Postgres reads the
 /// last file again from the archive. If that copy is incomplete, each promotion fails.
 pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {

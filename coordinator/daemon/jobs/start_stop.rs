@@ -91,6 +91,9 @@ async fn write_standby_conf(
         let recovery = conf.recovery.get_or_insert_default();
         recovery.insert("restore_command".to_owned(), String::new());
     }
+    if upstream.is_some_and(|upstream| upstream.member.is_some()) {
+        archive::hide_foreign_timeline(context, &mut conf).await?;
+    }
     conf.keeps_upstream = keeps_upstream;
     conf::put(&settings.paths, &conf).await?;
     Ok(conf)
