@@ -70,7 +70,8 @@ impl<'a> OnCall<'a> {
         self.unplayed.get_mut(self.part).unwrap().remove(command);
     }
 
-    /// Runs a command on the host of `node`, which is also NODE, until it succeeds and prints `wanted`.
+    /// Runs a command on the host of `node`, which is also NODE, until it prints `wanted`. It must
+    /// succeed, unless `wanted` is an error.
     async fn types(&mut self, node: &ClusterNode, command: &str, answers: &str, wanted: &str) -> String {
         self.plays(command);
         let dir = self.cluster.dir();
@@ -89,7 +90,10 @@ impl<'a> OnCall<'a> {
             shell.env("MATRIARCHCTL_CONFIG_FILE", node.file());
             let ended = end_after(shell, PATIENCE, async { Ok(answers.to_owned()) }).await?;
             let text = ended.out + &ended.err;
-            anyhow::ensure!(ended.code == Some(0) && text.contains(wanted), "{text}");
+            anyhow::ensure!(
+                ended.code == Some(wanted.starts_with("Error").into()) && text.contains(wanted),
+                "{text}"
+            );
             Ok(Some(text))
         });
         printed.await.unwrap()
@@ -180,10 +184,13 @@ async fn no_failover(person: &mut OnCall<'_>) {
     forbid(second, false);
     person.runs(second, "matriarchctl reload CLUSTER NODE", "").await;
     person.sees(second, "maximum_lag_on_failover is").await;
-    person.runs(second, "matriarchctl failover --candidate NODE", "").await;
+    person.runs(second, "matriarchctl failover --candidate NODE", "Error: Failover failed").await;
+    person.runs(second, "matriarchctl why", "leads only with").await;
+    person.runs(second, "matriarchctl edit-config -s failsafe_mode=false", "").await;
     person.writes_again(old).await;
     forbid(third, false);
     [old, third].iter().for_each(|node| node.start().unwrap());
+    person.runs(second, "matriarchctl edit-config -s failsafe_mode=true", "").await;
 }
 
 async fn store_gone(person: &mut OnCall<'_>) {
@@ -207,7 +214,6 @@ async fn table_dropped(person: &mut OnCall<'_>) {
     leader.sql("drop table orders").await.unwrap();
     let printed =
         person.runs(replica, "matriarchctl backup restore --to '2026-12-24 17:45'", "pg_dump").await;
-    println!("{printed}");
     let fetch = printed.lines().find_map(|line| line.find("pg_dump").and_then(|at| line.get(at..))).unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", &fetch.replace("TABLE", "orders").replace("DATABASE", "postgres")]);

@@ -112,6 +112,10 @@ fn a_diverged_primary_is_rewound() {
         assert_eq!(control.state, DbState::InProduction);
         let leader = replication::lineage(&new_session).await.unwrap();
         let fork = leader.switches.first().unwrap().at;
+        // Segment 0 does not exist. An attempt that finds a gap must not take space.
+        let quarantine = old.paths.beside(".quarantine");
+        assert!(data_dir::saved_wal(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
+        assert!(!quarantine.exists());
         let saved_wal = capsule_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
         repair::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
