@@ -179,15 +179,13 @@ tests:
             exp_annotations:
               summary: "A request on n2 (a) waits for a second person"
               action: "Log in on the status page of that member"
-  - name: A backup that is 40 hours old.
-    interval: 1h
+  - name: One backup is 40 hours old, another one 30 hours. The test begins at the time 0.
+    interval: 1m
     input_series:
-      - {series: 'matriarch_last_backup_time{scope="a",name="n1"}', values: "0x50"}
+      - {series: 'matriarch_last_backup_time{scope="a",name="n1"}', values: "-143940 -143940"}
+      - {series: 'matriarch_last_backup_time{scope="b",name="n1"}', values: "-108000 -108000"}
     alert_rule_test:
-      - eval_time: 30h
-        alertname: BackupLate
-        exp_alerts: []
-      - eval_time: 40h
+      - eval_time: 1m
         alertname: BackupLate
         exp_alerts:
           - exp_labels: {scope: a, name: n1, severity: critical}

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dcs::Lsn;
+use dcs::{Lsn, Timeline};
 
 use crate::data_dir::quarantine::UnfinishedEntry;
 use crate::data_dir::{DataDirError, files, purge};
@@ -72,7 +72,7 @@ pub fn saved_wal(
     }
     let wal = paths.data_dir.join("pg_wal");
     // Look for a gap first. Otherwise each new attempt would leave another copy, until the disk is full.
-    let names = needed_files(&wal, control.wal_segment_size.max(1), from);
+    let names = needed_files(&wal, control.wal_segment_size.max(1), control.timeline, from);
     let names = names.map_err(files("reading the WAL that a repair may discard in", &wal))?;
     let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
     let target = begun.path().join("pg_wal");
@@ -88,15 +88,19 @@ pub fn saved_wal(
 }
 
 /// Returns the names of the history files, and of the segments from `from` on. Fails if a segment is
-/// missing between them.
-fn needed_files(wal: &Path, size: u64, from: Option<Lsn>) -> io::Result<Vec<String>> {
+/// missing between them. Without `from`, timelines before `own` may have gaps: Postgres leaves single
+/// old segments of them behind.
+fn needed_files(wal: &Path, size: u64, own: Timeline, from: Option<Lsn>) -> io::Result<Vec<String>> {
     let first = from.map(|from| from.0 / size);
     let (mut names, mut numbers) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(wal)? {
         let Ok(name) = entry?.file_name().into_string() else { continue };
         match segment_number(&name, size) {
             Some(number) if Some(number) >= first && is_in_use(&wal.join(&name), number * size)? => {
-                numbers.push(number);
+                // Names begin with the timeline in 8 digits, so they are sorted by it.
+                if first.is_some() || name >= format!("{:08X}", own.0) {
+                    numbers.push(number);
+                }
                 names.push(name);
             }
             None if name.ends_with(".history") => names.push(name),
@@ -206,6 +210,18 @@ mod tests {
         assert!(without_gap(vec![3, 5], Some(3)).is_err());
         assert!(without_gap(vec![4, 5], Some(3)).is_err());
         assert!(without_gap(vec![], None).is_err());
+    }
+
+    #[test]
+    fn an_old_segment_of_an_earlier_timeline_is_no_gap() {
+        let wal = tempfile::tempdir().unwrap();
+        for (timeline, number) in [(1, 4_u64), (2, 6), (3, 7), (3, 8)] {
+            let header = [[0; 8], (number << 24).to_ne_bytes()].concat();
+            fs::write(wal.path().join(format!("{timeline:08X}{number:016X}")), header).unwrap();
+        }
+        let needed = |own: u32, from: Option<Lsn>| needed_files(wal.path(), 1 << 24, Timeline(own), from);
+        assert_eq!(needed(3, None).unwrap().len(), 4);
+        assert!(needed(1, None).is_err() && needed(3, Some(Lsn(4 << 24))).is_err());
     }
 
     #[test]
