@@ -2883,7 +2883,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__top)
-            opts="-f -h --format --help"
+            opts="-b -f -h --batch --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

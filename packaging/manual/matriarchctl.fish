@@ -79,6 +79,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand topology" -s W
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand topology" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s b -l batch -d 'For programs: print the view and a form feed each time it changes, and read keys from standard input until it ends'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand top" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand history" -s f -l format -d 'Output format' -r -f -a "pretty\t'A table for people'
 tsv\t'Tab-separated values, with a line of column names'
