@@ -190,7 +190,8 @@ failsafe_mode_is_active gauge,failsafe_mode_enabled gauge,failsafe_member gauge,
 dcs_last_seen gauge,pending_restart gauge,is_paused gauge,postgres_state gauge,failover_priority gauge";
 
 /// Metrics with one row for each value of a label.
-const SERIES: [&str; 5] = [
+const SERIES: [&str; 6] = [
+    "matriarch_certificate_end_time",
     "matriarch_retrying_since",
     "matriarch_slot_retained_bytes",
     "matriarch_live_rows",

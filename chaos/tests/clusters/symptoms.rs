@@ -212,8 +212,7 @@ async fn table_dropped(person: &mut OnCall<'_>) {
         "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS') from pg_sleep(1.1)";
     std::fs::write(person.cluster.dir().join("time"), leader.cell(now).await.unwrap()).unwrap();
     leader.sql("drop table orders").await.unwrap();
-    let printed =
-        person.runs(replica, "matriarchctl backup restore --to '2026-12-24 17:45'", "pg_dump").await;
+    let printed = person.runs(replica, "matriarchctl restore --to '2026-12-24 17:45'", "pg_dump").await;
     let fetch = printed.lines().find_map(|line| line.find("pg_dump").and_then(|at| line.get(at..))).unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", &fetch.replace("TABLE", "orders").replace("DATABASE", "postgres")]);
