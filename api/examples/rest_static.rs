@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::server::{RestServer, ServerInputs, ServerSettings};
-use api::status::{LeaseStatus, NodeStatus, PostgresRole, PostgresState, ServerInfo, WalPosition};
+use api::status::{
+    LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus, ServerInfo, StoreStatus,
+    WalPosition,
+};
 use dcs::{Epoch, Lsn, Moment, WatchedView};
 use tokio::sync::{mpsc, watch};
 
@@ -22,14 +25,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         senders: Vec::new(),
     };
     let status = NodeStatus {
-        looked: later,
-        state: PostgresState::Running,
-        role: PostgresRole::Primary,
-        writable: true,
+        postgres: PostgresStatus {
+            checked_at: later,
+            state: PostgresState::Running,
+            role: PostgresRole::Primary,
+            writable: true,
+            server: Some(server),
+            ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?).postgres
+        },
         lease: Some(LeaseStatus { epoch: Epoch(1), until: later }),
-        server: Some(server),
-        store_seen: Some((later, 1_795_158_110)),
-        leader_known: true,
+        store: StoreStatus {
+            last_answer: Some((later, 1_795_158_110)),
+            leader_known: true,
+            ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?).store
+        },
         last_cycle: later,
         ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?)
     };

@@ -352,7 +352,7 @@ async fn admit(
 
 /// True if the call has the secret of the members.
 fn shows_secret(shown: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
-    let secret = view.and_then(|view| view.secret.as_ref());
+    let secret = view.and_then(|view| view.protection.secret.as_ref());
     secret.zip(shown.secret).is_some_and(|(known, given)| same(known.reveal().as_bytes(), given))
 }
 

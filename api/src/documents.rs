@@ -16,65 +16,65 @@ use crate::{MATRIARCH_VERSION, PATRONI_VERSION};
 #[must_use]
 pub fn patroni(status: &NodeStatus, now: Moment) -> String {
     let mut out = JsonObject::new();
-    let silent = status.server.is_none() && status.state == PostgresState::Running;
-    out.text("state", if silent { "unknown" } else { status.state.text() });
-    match &status.server {
+    let silent = status.postgres.server.is_none() && status.postgres.state == PostgresState::Running;
+    out.text("state", if silent { "unknown" } else { status.postgres.state.text() });
+    match &status.postgres.server {
         Some(server) => running(&mut out, status, server),
         None => {
-            out.text("role", status.role.text());
+            out.text("role", status.postgres.role.text());
         }
     }
-    out.flag_if("pause", status.pause);
-    out.flag_if("cluster_unlocked", !status.leader_known || !health::store_is_fresh(status, now));
+    out.flag_if("pause", status.settings.pause);
+    out.flag_if("cluster_unlocked", !status.store.leader_known || !health::store_is_fresh(status, now));
     out.flag_if("failsafe_mode_is_active", health::failsafe_is_active(status, now));
-    out.number("dcs_last_seen", status.store_seen.map_or(0, |(_, epoch)| epoch));
-    if !status.tags.published.is_empty() {
-        let tags = status.tags.published.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
+    out.number("dcs_last_seen", status.store.last_answer.map_or(0, |(_, epoch)| epoch));
+    if !status.settings.tags.published.is_empty() {
+        let tags = status.settings.tags.published.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         out.value("tags", &Value::Object(tags));
     }
-    if let Some(id) = status.system_id {
+    if let Some(id) = status.postgres.system_id {
         out.text("database_system_identifier", &id.to_string());
     }
-    if status.pending_restart_flag || !status.pending_restart.is_empty() {
+    if status.restart.pending || !status.restart.parameters.is_empty() {
         out.flag("pending_restart", true);
-        out.raw("pending_restart_reason", &pending(&status.pending_restart));
+        out.raw("pending_restart_reason", &pending(&status.restart.parameters));
     }
     let mut patroni = JsonObject::new();
     patroni.text("version", PATRONI_VERSION).text("scope", &status.scope).text("name", status.name.as_str());
     patroni.text("matriarch", MATRIARCH_VERSION);
-    patroni.number("known_timeline", status.known_timeline.0);
-    patroni.number("replicates_from_epoch", status.replicates_from_epoch.0);
-    patroni.number("silent_leader_epoch", status.silent_leader_epoch.0);
-    patroni.flag_if("waits_for_store", status.waits_for_store);
-    patroni.flag_if("no_room", status.no_room);
-    patroni.flag_if("low_settings", status.low_settings);
-    patroni.flag_if("restored_backup", status.restored_backup);
-    if !status.withheld.is_empty() {
-        patroni.text("withheld", &status.withheld);
+    patroni.number("known_timeline", status.store.known_timeline.0);
+    patroni.number("replicates_from_epoch", status.replication.replicates_from_epoch.0);
+    patroni.number("silent_leader_epoch", status.failover.silent_leader_epoch.0);
+    patroni.flag_if("waits_for_store", status.store.never_answered);
+    patroni.flag_if("no_room", status.postgres.disk_full);
+    patroni.flag_if("low_settings", status.failover.low_settings);
+    patroni.flag_if("restored_backup", status.failover.restored_backup);
+    if !status.failover.withheld.is_empty() {
+        patroni.text("withheld", &status.failover.withheld);
     }
-    if !status.untested.is_empty() {
-        patroni.text("untested", &status.untested);
+    if !status.postgres.untested.is_empty() {
+        patroni.text("untested", &status.postgres.untested);
     }
-    if !status.copying.is_empty() {
-        patroni.text("copying", &status.copying);
+    if !status.replication.copying.is_empty() {
+        patroni.text("copying", &status.replication.copying);
     }
-    if !status.copy_failed.is_empty() {
-        patroni.text("copy_failed", &status.copy_failed);
+    if !status.replication.copy_failed.is_empty() {
+        patroni.text("copy_failed", &status.replication.copy_failed);
     }
-    if let Some(slots) = &status.logical_slots {
+    if let Some(slots) = &status.replication.logical_slots {
         patroni.raw("logical_slots", &array(slots.iter().map(|slot| quoted(slot))));
     }
     if !status.retrying.is_empty() {
         patroni.raw("retrying", &retrying(status));
     }
     out.raw("patroni", &patroni.finish());
-    if let Some(Value::Object(restart)) = &status.scheduled_restart {
+    if let Some(Value::Object(restart)) = &status.restart.scheduled {
         let mut restart = restart.clone();
         restart.remove("postmaster_start_time");
         out.value("scheduled_restart", &Value::Object(restart));
     }
-    out.flag_if("watchdog_failed", status.watchdog_failed);
-    if let Some(kill) = status.guard.last {
+    out.flag_if("watchdog_failed", status.failover.watchdog_failed);
+    if let Some(kill) = status.failover.fencer.last {
         let mut fenced = JsonObject::new();
         fenced.number("at", kill.at).number("processes", kill.processes);
         fenced.number("gone_ms", kill.gone.as_millis());
@@ -87,7 +87,7 @@ fn running(out: &mut JsonObject, status: &NodeStatus, server: &ServerInfo) {
     if !server.started.is_empty() {
         out.text("postmaster_start_time", &server.started);
     }
-    out.text("role", status.role.text());
+    out.text("role", status.postgres.role.text());
     out.number("server_version", server.version);
     let mut xlog = JsonObject::new();
     match &server.position {
@@ -106,9 +106,9 @@ fn running(out: &mut JsonObject, status: &NodeStatus, server: &ServerInfo) {
         }
     }
     out.raw("xlog", &xlog.finish());
-    if status.role == PostgresRole::Replica {
-        out.flag_if("sync_standby", status.sync_standby);
-        out.flag_if("quorum_standby", status.quorum_standby);
+    if status.postgres.role == PostgresRole::Replica {
+        out.flag_if("sync_standby", status.replication.sync_standby);
+        out.flag_if("quorum_standby", status.replication.quorum_standby);
     }
     match server.timeline {
         Some(timeline) => out.number("timeline", timeline),
@@ -182,7 +182,7 @@ fn member_list(view: &ClusterView) -> String {
 fn member(view: &ClusterView, name: &str, member: &Member) -> String {
     let leads = view.leader.as_ref().is_some_and(|leader| leader.name.as_str() == name);
     let role = role(view, name, leads);
-    let state = match &member.replication_state {
+    let state = match &member.wal.replication_state {
         Some(state) if role != "leader" => state,
         _ => &member.state,
     };
@@ -195,16 +195,16 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> String {
     if let Some((host, port)) = member.conn_url.as_deref().and_then(host_and_port) {
         out.text("host", &host).number("port", port);
     }
-    if let Some(timeline) = member.timeline {
+    if let Some(timeline) = member.wal.timeline {
         out.number("timeline", timeline);
     }
-    if member.pending_restart_flag {
+    if member.restart.pending {
         out.flag("pending_restart", true);
     }
-    if !member.pending_restart.is_empty() {
-        out.raw("pending_restart_reason", &pending(&member.pending_restart));
+    if !member.restart.parameters.is_empty() {
+        out.raw("pending_restart_reason", &pending(&member.restart.parameters));
     }
-    if let Some(restart) = &member.scheduled_restart {
+    if let Some(restart) = &member.restart.scheduled {
         out.value("scheduled_restart", restart);
     }
     if !member.tags.is_empty() {
@@ -213,9 +213,9 @@ fn member(view: &ClusterView, name: &str, member: &Member) -> String {
     }
     if !leads {
         let end = view.status.optime.unwrap_or_default();
-        lag(&mut out, "receive_", member.receive_lsn, end);
-        lag(&mut out, "replay_", member.replay_lsn, end);
-        lag(&mut out, "", member.xlog_location, end);
+        lag(&mut out, "receive_", member.wal.receive_lsn, end);
+        lag(&mut out, "replay_", member.wal.replay_lsn, end);
+        lag(&mut out, "", member.wal.xlog_location, end);
     }
     out.finish()
 }
@@ -283,7 +283,7 @@ pub fn config(view: &ClusterView) -> Option<String> {
 /// down.
 #[must_use]
 pub fn failsafe(view: &ClusterView) -> Option<String> {
-    let map = view.failsafe.as_ref()?;
+    let map = view.failsafe.members.as_ref()?;
     let mut out = JsonObject::new();
     for (name, url) in map {
         out.text(name.as_str(), url);
@@ -295,16 +295,18 @@ pub fn failsafe(view: &ClusterView) -> Option<String> {
 /// that used `pg_controldata` before.
 #[must_use]
 pub fn role_document(status: &NodeStatus, hostname: &str, timestamp: f64, now: Moment) -> String {
-    let answers = status.server.is_some();
-    let fresh = now.since(status.looked) <= health::PRIMARY_STALE;
-    let role = match status.role {
-        PostgresRole::Primary if answers && status.writable && fresh => "primary",
+    let answers = status.postgres.server.is_some();
+    let fresh = now.since(status.postgres.checked_at) <= health::PRIMARY_STALE;
+    let role = match status.postgres.role {
+        PostgresRole::Primary if answers && status.postgres.writable && fresh => "primary",
         PostgresRole::Replica | PostgresRole::StandbyLeader | PostgresRole::Promoted if answers => "replica",
         _ => "unknown",
     };
     let mut out = JsonObject::new();
     out.text("role", role).text("hostname", hostname).raw("timestamp", &format!("{timestamp:?}"));
-    out.text("name", status.name.as_str()).text("scope", &status.scope).text("state", status.state.text());
+    out.text("name", status.name.as_str())
+        .text("scope", &status.scope)
+        .text("state", status.postgres.state.text());
     out.flag("leader", status.lease.is_some_and(|lease| now < lease.until));
     out.finish()
 }

@@ -38,7 +38,7 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
     }
     if has("primary") || has("master") || has("read-write") {
         // The disk is full: the server may still answer read-only queries.
-        return code(held.primary && !status.no_room && status.untested.is_empty());
+        return code(held.primary && !status.postgres.disk_full && status.postgres.untested.is_empty());
     }
     let replica = || !held.hides_replica && is_replica(query, status, now);
     let writer_or = |standby: bool| held.primary || held.standby_leader || standby && replica();
@@ -50,11 +50,13 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
         is_running(status, now)
     } else if store_is_fresh(status, now) {
         match path {
-            "/sync" | "/synchronous" => status.sync_standby && replica(),
-            "/quorum" => status.quorum_standby && replica(),
-            "/async" | "/asynchronous" => !status.sync_standby && !status.quorum_standby && replica(),
-            "/read-only-sync" | "/read-only-synchronous" => writer_or(status.sync_standby),
-            "/read-only-quorum" => writer_or(status.quorum_standby),
+            "/sync" | "/synchronous" => status.replication.sync_standby && replica(),
+            "/quorum" => status.replication.quorum_standby && replica(),
+            "/async" | "/asynchronous" => {
+                !status.replication.sync_standby && !status.replication.quorum_standby && replica()
+            }
+            "/read-only-sync" | "/read-only-synchronous" => writer_or(status.replication.sync_standby),
+            "/read-only-quorum" => writer_or(status.replication.quorum_standby),
             _ => false,
         }
     } else {
@@ -66,9 +68,10 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
 /// `/liveness`: succeeds if the node's main loop is running, or if the cluster is paused.
 #[must_use]
 pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
-    let primary = status.role == PostgresRole::Primary && status.state == PostgresState::Running;
-    let patience = status.loop_wait + status.ttl * if primary { 1 } else { 2 };
-    code(status.pause || status.last_cycle + patience > now)
+    let primary =
+        status.postgres.role == PostgresRole::Primary && status.postgres.state == PostgresState::Running;
+    let patience = status.settings.loop_wait + status.settings.ttl * if primary { 1 } else { 2 };
+    code(status.settings.pause || status.last_cycle + patience > now)
 }
 
 /// `/readiness`: succeeds for the leader, and for a replica that streams without too much lag.
@@ -85,7 +88,8 @@ pub fn readiness(query: &str, status: &NodeStatus, now: Moment) -> u16 {
     }
     let (received, replayed) = standby_positions(status);
     let reached = if first(query, "mode").as_deref() == Some("write") { received } else { replayed };
-    let limit = lag_limit(query).unwrap_or_else(|| i64::try_from(status.maximum_lag).unwrap_or(i64::MAX));
+    let limit =
+        lag_limit(query).unwrap_or_else(|| i64::try_from(status.settings.maximum_lag).unwrap_or(i64::MAX));
     let lag = i64::try_from(leader_position(status).ahead_of(reached)).unwrap_or(i64::MAX);
     code(lag <= limit)
 }
@@ -93,13 +97,13 @@ pub fn readiness(query: &str, status: &NodeStatus, now: Moment) -> u16 {
 /// True if the store answered within the last `ttl`.
 #[must_use]
 pub fn store_is_fresh(status: &NodeStatus, now: Moment) -> bool {
-    status.store_seen.is_some_and(|(seen, _)| now < seen + status.ttl)
+    status.store.last_answer.is_some_and(|(seen, _)| now < seen + status.settings.ttl)
 }
 
 /// True if failsafe mode is active.
 #[must_use]
 pub fn failsafe_is_active(status: &NodeStatus, now: Moment) -> bool {
-    status.failsafe_until.is_some_and(|until| now < until)
+    status.failover.failsafe_until.is_some_and(|until| now < until)
 }
 
 /// The node's role according to its lease. In a paused cluster without the store, according to
@@ -113,12 +117,14 @@ struct LeaseRole {
 
 impl LeaseRole {
     fn read(status: &NodeStatus, now: Moment) -> Self {
-        let writes = status.writable && now.since(status.looked) <= PRIMARY_STALE;
-        let held = status.lease.is_some_and(|lease| now < lease.until) && !status.cut_off;
+        let writes = status.postgres.writable && now.since(status.postgres.checked_at) <= PRIMARY_STALE;
+        let held = status.lease.is_some_and(|lease| now < lease.until) && !status.failover.cut_off;
         let lapsed = status.lease.is_some() && !held;
-        if status.pause && (lapsed || !store_is_fresh(status, now)) {
-            let (primary, standby) =
-                (status.role == PostgresRole::Primary, status.role == PostgresRole::StandbyLeader);
+        if status.settings.pause && (lapsed || !store_is_fresh(status, now)) {
+            let (primary, standby) = (
+                status.postgres.role == PostgresRole::Primary,
+                status.postgres.role == PostgresRole::StandbyLeader,
+            );
             return Self {
                 leader: primary || standby,
                 primary: primary && writes,
@@ -128,11 +134,11 @@ impl LeaseRole {
         }
         Self {
             leader: held,
-            primary: held && writes && !status.standby_cluster,
+            primary: held && writes && !status.settings.standby_cluster,
             standby_leader: held
-                && status.standby_cluster
-                && matches!(status.role, PostgresRole::Replica | PostgresRole::StandbyLeader),
-            hides_replica: held && status.standby_cluster,
+                && status.settings.standby_cluster
+                && matches!(status.postgres.role, PostgresRole::Replica | PostgresRole::StandbyLeader),
+            hides_replica: held && status.settings.standby_cluster,
         }
     }
 }
@@ -143,13 +149,15 @@ fn code(fine: bool) -> u16 {
 
 /// True if PostgreSQL answered a query recently.
 fn is_running(status: &NodeStatus, now: Moment) -> bool {
-    let stale = (status.ttl * 2).max(Duration::from_secs(30));
-    status.state == PostgresState::Running && status.server.is_some() && now.since(status.looked) <= stale
+    let stale = (status.settings.ttl * 2).max(Duration::from_secs(30));
+    status.postgres.state == PostgresState::Running
+        && status.postgres.server.is_some()
+        && now.since(status.postgres.checked_at) <= stale
 }
 
 fn is_replica(query: &str, status: &NodeStatus, now: Moment) -> bool {
-    status.role == PostgresRole::Replica
-        && !status.tags.noloadbalance
+    status.postgres.role == PostgresRole::Replica
+        && !status.settings.tags.noloadbalance
         && is_running(status, now)
         && !is_lagging(query, status)
         && first(query, "replication_state").is_none_or(|wanted| replication_state(status) == Some(&wanted))
@@ -167,18 +175,18 @@ fn is_lagging(query: &str, status: &NodeStatus) -> bool {
 }
 
 fn leader_position(status: &NodeStatus) -> Lsn {
-    status.optime.max(upstream(status)).unwrap_or_default()
+    status.store.optime.max(upstream(status)).unwrap_or_default()
 }
 
 fn upstream(status: &NodeStatus) -> Option<Lsn> {
-    match &status.server.as_ref()?.position {
+    match &status.postgres.server.as_ref()?.position {
         WalPosition::Standby { upstream, .. } => *upstream,
         WalPosition::Primary(_) => None,
     }
 }
 
 fn standby_positions(status: &NodeStatus) -> (Lsn, Lsn) {
-    match status.server.as_ref().map(|server| &server.position) {
+    match status.postgres.server.as_ref().map(|server| &server.position) {
         Some(WalPosition::Standby { received, replayed, .. }) => {
             (received.unwrap_or_default(), replayed.unwrap_or_default())
         }
@@ -187,7 +195,7 @@ fn standby_positions(status: &NodeStatus) -> (Lsn, Lsn) {
 }
 
 fn replication_state(status: &NodeStatus) -> Option<&str> {
-    status.server.as_ref()?.replication_state.as_deref()
+    status.postgres.server.as_ref()?.replication_state.as_deref()
 }
 
 fn streams(status: &NodeStatus) -> bool {
@@ -200,7 +208,7 @@ fn tags_match(query: &str, status: &NodeStatus) -> bool {
     query.is_empty()
         || tags().all(|(key, _)| {
             let wanted = first(query, &key).unwrap_or_default();
-            let tag = key.strip_prefix("tag_").and_then(|tag| status.tags.published.get(tag));
+            let tag = key.strip_prefix("tag_").and_then(|tag| status.settings.tags.published.get(tag));
             match tag {
                 None | Some(Value::Null) => false,
                 Some(Value::String(text)) => *text == wanted,

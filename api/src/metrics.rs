@@ -33,14 +33,14 @@ pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now:
     cluster(&mut page, status, view, now);
     own(&mut page, status, requests, now);
     lag(&mut page, status);
-    statistics(&mut page, &status.statistics);
+    statistics(&mut page, &status.postgres.statistics);
     backups(&mut page, &status.backups);
     page.text
 }
 
 fn server(page: &mut MetricsPage, status: &NodeStatus) {
-    let server = status.server.as_ref();
-    let running = server.is_some() && status.state == PostgresState::Running;
+    let server = status.postgres.server.as_ref();
+    let running = server.is_some() && status.postgres.state == PostgresState::Running;
     let (mut location, mut received, mut replayed, mut at, mut paused) = (0, 0, 0, "0".to_owned(), false);
     match server.map(|server| &server.position) {
         Some(WalPosition::Primary(lsn)) => location = lsn.0,
@@ -52,9 +52,9 @@ fn server(page: &mut MetricsPage, status: &NodeStatus) {
         }
         None => {}
     }
-    let is = |role: PostgresRole| u8::from(status.role == role);
+    let is = |role: PostgresRole| u8::from(status.postgres.role == role);
     // A server that does not answer is not a synchronous standby, whatever the store says.
-    let acknowledges = server.is_some() && status.role == PostgresRole::Replica;
+    let acknowledges = server.is_some() && status.postgres.role == PostgresRole::Replica;
     page.gauge("patroni_version", "Patroni semver without periods.", padded(PATRONI_VERSION));
     page.gauge(
         "patroni_postgres_running",
@@ -86,12 +86,12 @@ fn server(page: &mut MetricsPage, status: &NodeStatus) {
     page.gauge(
         "patroni_sync_standby",
         "Value is 1 if this node is a sync standby, 0 otherwise.",
-        u8::from(acknowledges && status.sync_standby),
+        u8::from(acknowledges && status.replication.sync_standby),
     );
     page.gauge(
         "patroni_quorum_standby",
         "Value is 1 if this node is a quorum standby, 0 otherwise.",
-        u8::from(acknowledges && status.quorum_standby),
+        u8::from(acknowledges && status.replication.quorum_standby),
     );
     standby(page, (received, replayed, at, paused));
     if let Some(server) = server.filter(|server| server.version >= 90600) {
@@ -139,7 +139,7 @@ fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterVie
     page.gauge(
         "patroni_cluster_unlocked",
         "Value is 1 if the cluster is unlocked, 0 if locked.",
-        u8::from(!status.leader_known || !fresh),
+        u8::from(!status.store.leader_known || !fresh),
     );
     page.gauge(
         "patroni_failsafe_mode_is_active",
@@ -152,14 +152,14 @@ fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterVie
         u8::from(view.is_some_and(cluster_settings::failsafe_mode)),
     );
     let named = view
-        .and_then(|view| view.failsafe.as_ref())
+        .and_then(|view| view.failsafe.members.as_ref())
         .is_some_and(|failsafe| failsafe.contains_key(&status.name));
     page.gauge(
         "patroni_failsafe_member",
         "Value is 1 if this node is in the failsafe topology, 0 otherwise.",
         u8::from(named),
     );
-    let timeline = status.server.as_ref().and_then(|server| server.timeline).unwrap_or_default();
+    let timeline = status.postgres.server.as_ref().and_then(|server| server.timeline).unwrap_or_default();
     page.gauge(
         "patroni_postgres_timeline",
         "Postgres timeline of this node (if running), 0 otherwise.",
@@ -168,29 +168,29 @@ fn cluster(page: &mut MetricsPage, status: &NodeStatus, view: Option<&ClusterVie
     page.gauge(
         "patroni_dcs_last_seen",
         "Epoch timestamp when DCS was last contacted successfully by Patroni.",
-        status.store_seen.map_or(0, |(_, epoch)| epoch),
+        status.store.last_answer.map_or(0, |(_, epoch)| epoch),
     );
     page.gauge(
         "patroni_pending_restart",
         "Value is 1 if the node needs a restart, 0 otherwise.",
-        u8::from(status.pending_restart_flag || !status.pending_restart.is_empty()),
+        u8::from(status.restart.pending || !status.restart.parameters.is_empty()),
     );
     page.gauge(
         "patroni_is_paused",
         "Value is 1 if auto failover is disabled, 0 otherwise.",
-        u8::from(status.pause),
+        u8::from(status.settings.pause),
     );
-    let silent = status.server.is_none() && status.state == PostgresState::Running;
+    let silent = status.postgres.server.is_none() && status.postgres.state == PostgresState::Running;
     page.with_comment(
         "patroni_postgres_state",
         "Numeric representation of Postgres state.",
         STATES,
-        if silent { -1 } else { status.state.number() },
+        if silent { -1 } else { status.postgres.state.number() },
     );
     page.gauge(
         "patroni_failover_priority",
         "Failover priority of this node, 0 if it must never lead.",
-        status.tags.priority(),
+        status.settings.tags.priority(),
     );
 }
 
@@ -199,7 +199,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     page.gauge(
         "matriarch_writable",
         "Value is 1 if Postgres takes writes here, as last seen, 0 otherwise.",
-        u8::from(status.writable),
+        u8::from(status.postgres.writable),
     );
     let left = status.lease.map_or(0.0, |lease| now.until(lease.until).as_secs_f64());
     page.gauge(
@@ -210,7 +210,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     page.gauge(
         "matriarch_status_age_seconds",
         "Seconds since Postgres was last looked at.",
-        format!("{:?}", now.since(status.looked).as_secs_f64()),
+        format!("{:?}", now.since(status.postgres.checked_at).as_secs_f64()),
     );
     page.gauge(
         "matriarch_cycle_age_seconds",
@@ -220,28 +220,28 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     page.gauge(
         "matriarch_store_full",
         "Value is 1 if the store refuses writes because it is full, so that no member could take over, 0 otherwise.",
-        u8::from(status.store_full),
+        u8::from(status.store.full),
     );
     page.gauge(
         "matriarch_store_silent_voters",
         "How many voters of the embedded store have been silent for a minute, as its leader sees it; 0 on other nodes.",
-        status.silent_voters,
+        status.store.silent_voters,
     );
     retrying(page, status);
     page.counter(
         "matriarch_strangers_ended_total",
         "Number of replication connections that used a member's name without its slot, and were ended, since the daemon started.",
-        status.strangers.ended,
+        status.postgres.foreign_senders.ended,
     );
     page.gauge(
         "matriarch_stranger_seconds",
         "How long the last such connection lived, in which its word counted as the member's.",
-        seconds(status.strangers.last),
+        seconds(status.postgres.foreign_senders.last),
     );
     page.gauge(
         "matriarch_stranger_longest_seconds",
         "How long such a connection lived at most since the daemon started.",
-        seconds(status.strangers.longest),
+        seconds(status.postgres.foreign_senders.longest),
     );
     page.counter("matriarch_http_requests_total", "Requests answered since the daemon started.", requests);
     guard(page, status);
@@ -250,7 +250,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
 /// How far a standby is behind its upstream server. The time is 0 if it has replayed everything,
 /// because an idle leader sends no new commits.
 fn lag(page: &mut MetricsPage, status: &NodeStatus) {
-    let position = status.server.as_ref().map(|server| &server.position);
+    let position = status.postgres.server.as_ref().map(|server| &server.position);
     let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
     // A standby that does not stream hears no position from its upstream server. The store has one.
     let bytes = upstream.or(status.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
@@ -362,7 +362,7 @@ fn retrying(page: &mut MetricsPage, status: &NodeStatus) {
 }
 
 fn guard(page: &mut MetricsPage, status: &NodeStatus) {
-    let guard = &status.guard;
+    let guard = &status.failover.fencer;
     page.gauge(
         "matriarch_fencer_running",
         "Value is 1 if the fencer runs beside the daemon, 0 otherwise: without it this node does not lead.",
@@ -417,7 +417,7 @@ fn guard(page: &mut MetricsPage, status: &NodeStatus) {
     page.gauge(
         "matriarch_one_writer_promised",
         "Value is 1 if at most one node takes writes, 0 while the cluster is paused: then matriarch does not ensure it.",
-        u8::from(!status.pause),
+        u8::from(!status.settings.pause),
     );
 }
 

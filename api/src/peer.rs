@@ -31,16 +31,31 @@ pub struct PeerAnswer {
     /// The system identifier of its data. A stopped server has one only with matriarch.
     #[serde(default)]
     pub system_id: Option<SystemId>,
-    /// True if it cannot become leader because its watchdog failed.
-    pub watchdog_failed: bool,
+    /// What may keep the member from becoming leader.
+    #[serde(flatten)]
+    pub limits: PeerLimits,
     /// True if it runs matriarch.
     pub matriarch: bool,
     /// The highest timeline that it knows from the store. Only with matriarch.
     #[serde(default)]
     pub known: Option<Timeline>,
-    /// True if the disk of its PostgreSQL is full. Only with matriarch.
+    /// The member's relation to leaders, by their epochs.
+    #[serde(flatten)]
+    pub epochs: PeerEpochs,
+    /// Logical slots whose clients could continue if it became leader. `None` if not known. Only
+    /// with matriarch.
     #[serde(default)]
-    pub no_room: bool,
+    pub logical_slots: Option<BTreeSet<String>>,
+}
+
+/// What may keep the member from becoming leader.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct PeerLimits {
+    /// True if it cannot become leader because its watchdog failed.
+    pub watchdog_failed: bool,
+    /// True if the disk of its PostgreSQL is full. Only with matriarch.
+    #[serde(rename = "no_room", default)]
+    pub disk_full: bool,
     /// True if its settings are lower than the primary's. PostgreSQL would stop when promoted. Only
     /// with matriarch.
     #[serde(default)]
@@ -49,21 +64,22 @@ pub struct PeerAnswer {
     /// matriarch.
     #[serde(default)]
     pub restored_backup: bool,
-    /// The epoch of the only leader that it replicates from and acknowledges commits for. 0 if it
-    /// may still replicate from an older leader. Only with matriarch.
-    #[serde(default)]
-    pub replicates_from_epoch: Option<Epoch>,
-    /// The epoch of the leader whose host does not answer to this member. 0 if it hears the leader.
-    /// Only with matriarch.
-    #[serde(default)]
-    pub silent_leader_epoch: Option<Epoch>,
-    /// Logical slots whose clients could continue if it became leader. `None` if not known. Only
-    /// with matriarch.
-    #[serde(default)]
-    pub logical_slots: Option<BTreeSet<String>>,
     /// Why it cannot become leader, for example because its fencer is missing. Only with matriarch.
     #[serde(default)]
     pub withheld: Option<String>,
+}
+
+/// The member's relation to leaders, by their epochs.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct PeerEpochs {
+    /// The epoch of the only leader that it replicates from and acknowledges commits for. 0 if it
+    /// may still replicate from an older leader. Only with matriarch.
+    #[serde(rename = "replicates_from_epoch", default)]
+    pub replicates_from: Option<Epoch>,
+    /// The epoch of the leader whose host does not answer to this member. 0 if it hears the leader.
+    /// Only with matriarch.
+    #[serde(rename = "silent_leader_epoch", default)]
+    pub silent_leader: Option<Epoch>,
 }
 
 impl PeerAnswer {
@@ -103,19 +119,26 @@ impl PeerAnswer {
                 .and_then(Value::as_str)
                 .and_then(|id| id.parse().ok())
                 .map(SystemId),
-            watchdog_failed: body.get("watchdog_failed").and_then(Value::as_bool).unwrap_or(false),
+            limits: PeerLimits {
+                watchdog_failed: body.get("watchdog_failed").and_then(Value::as_bool).unwrap_or(false),
+                disk_full: flag("no_room"),
+                low_settings: flag("low_settings"),
+                restored_backup: flag("restored_backup"),
+                withheld: ours
+                    .and_then(|ours| ours.get("withheld"))
+                    .and_then(Value::as_str)
+                    .map(str::to_owned),
+            },
             matriarch: ours.is_some(),
             known: ours.and_then(|ours| ours.get("known_timeline")).and_then(timeline),
-            no_room: flag("no_room"),
-            low_settings: flag("low_settings"),
-            restored_backup: flag("restored_backup"),
-            replicates_from_epoch: epoch("replicates_from_epoch"),
-            silent_leader_epoch: epoch("silent_leader_epoch"),
+            epochs: PeerEpochs {
+                replicates_from: epoch("replicates_from_epoch"),
+                silent_leader: epoch("silent_leader_epoch"),
+            },
             logical_slots: ours
                 .and_then(|ours| ours.get("logical_slots"))
                 .and_then(Value::as_array)
                 .map(|names| names.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
-            withheld: ours.and_then(|ours| ours.get("withheld")).and_then(Value::as_str).map(str::to_owned),
         })
     }
 }
@@ -134,11 +157,11 @@ mod tests {
             "patroni": {"version": "4.1.5", "matriarch": "0.1.0", "known_timeline": 7, "replicates_from_epoch": 12}});
         let answer = PeerAnswer::read(&ours).unwrap();
         assert_eq!((answer.known, answer.position), (Some(Timeline(7)), None));
-        assert_eq!((answer.replicates_from_epoch, answer.system_id), (Some(Epoch(12)), Some(SystemId(77))));
+        assert_eq!((answer.epochs.replicates_from, answer.system_id), (Some(Epoch(12)), Some(SystemId(77))));
         assert!(!answer.primary, "it takes no writes, whatever its role is called");
-        assert_eq!(answer.withheld, None);
+        assert_eq!(answer.limits.withheld, None);
         let alone = json!({"patroni": {"matriarch": "0.1.0", "withheld": "matriarch-fencer is missing"}});
-        assert_eq!(PeerAnswer::read(&alone).unwrap().withheld.unwrap(), "matriarch-fencer is missing");
+        assert_eq!(PeerAnswer::read(&alone).unwrap().limits.withheld.unwrap(), "matriarch-fencer is missing");
         let waits = json!({"state": "stopped", "patroni": {"matriarch": "0.1.0", "waits_for_store": true}});
         assert_eq!(PeerAnswer::read(&waits), None, "it must not count as a member without data");
     }

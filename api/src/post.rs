@@ -123,7 +123,8 @@ fn permitted(
 /// Checks the failsafe mode before the body, as Patroni does. After the mode was turned off, a
 /// candidate may still need votes against the last leader.
 pub(crate) async fn failsafe(State(node): PostState, request: Request) -> Result<CommandReply, CommandReply> {
-    let is_on = |view: &ClusterView| cluster_settings::failsafe_mode(view) || !view.voters.is_empty();
+    let is_on =
+        |view: &ClusterView| cluster_settings::failsafe_mode(view) || !view.failsafe.voters.is_empty();
     if !node.view().is_some_and(|view| is_on(&view)) {
         return Err(CommandReply::text(502, ""));
     }

@@ -135,17 +135,17 @@ impl ApiState {
         let asked = Moment::now();
         let Some(look) = &self.look else { return };
         let mut status = self.status.clone();
-        if status.borrow_and_update().looked + age >= asked {
+        if status.borrow_and_update().postgres.checked_at + age >= asked {
             return;
         }
         look.notify_one();
-        let fresh = status.wait_for(|status| status.looked + FRESH >= asked);
+        let fresh = status.wait_for(|status| status.postgres.checked_at + FRESH >= asked);
         let _ = tokio::time::timeout(patience, fresh).await;
     }
 
     /// Refreshes the status if the node reports that it accepts writes.
     pub(crate) async fn renew_claim(&self) {
-        let claims = self.status.borrow().writable;
+        let claims = self.status.borrow().postgres.writable;
         if claims {
             self.refresh().await;
         }
@@ -157,7 +157,8 @@ impl ApiState {
         let Some(until) = self.starting.filter(|until| Moment::now() < *until) else { return };
         let mut status = self.status.clone();
         let succeeded = status.wait_for(|status| {
-            let follows = status.role == PostgresRole::Replica && status.state == PostgresState::Running;
+            let follows = status.postgres.role == PostgresRole::Replica
+                && status.postgres.state == PostgresState::Running;
             follows || succeeds(status)
         });
         let _ = tokio::time::timeout(Moment::now().until(until), succeeded).await;
@@ -169,7 +170,8 @@ impl ApiState {
 
     /// True if the cluster is paused.
     pub(crate) fn paused(&self) -> bool {
-        self.view().map_or_else(|| self.status.borrow().pause, |view| cluster_settings::paused(&view))
+        self.view()
+            .map_or_else(|| self.status.borrow().settings.pause, |view| cluster_settings::paused(&view))
     }
 
     /// Sends a command to the node and waits for its reply. Returns the error if the request was

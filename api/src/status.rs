@@ -150,74 +150,136 @@ pub struct NodeStatus {
     pub scope: String,
     /// The node's name.
     pub name: NodeName,
+    /// The local PostgreSQL server.
+    pub postgres: PostgresStatus,
+    /// The leader lease, if this node holds it.
+    pub lease: Option<LeaseStatus>,
+    /// The settings in force that answers need.
+    pub settings: PublishedSettings,
+    /// Restarts that are needed or scheduled.
+    pub restart: RestartStatus,
+    /// This node's part in replication.
+    pub replication: ReplicationStatus,
+    /// What this node knows of the store and its records.
+    pub store: StoreStatus,
+    /// Whether this node may stay or become the leader.
+    pub failover: FailoverStatus,
+    /// When the last run of the main loop ended.
+    pub last_cycle: Moment,
+    /// The last decision, and why each member cannot become leader.
+    pub why: LastDecision,
+    /// Actions that have failed for more than a minute, oldest first.
+    pub retrying: Vec<Retrying>,
+    /// The backups. Only the leader knows them.
+    pub backups: Arc<BackupCatalog>,
+}
+
+/// The local PostgreSQL server.
+#[derive(Debug, Clone)]
+pub struct PostgresStatus {
     /// When PostgreSQL was last checked.
-    pub looked: Moment,
+    pub checked_at: Moment,
     /// The state of Postgres.
     pub state: PostgresState,
     /// The role of PostgreSQL.
     pub role: PostgresRole,
     /// The results of the last queries; `None` while PostgreSQL does not answer.
     pub server: Option<ServerInfo>,
-    /// The leader lease, if this node holds it.
-    pub lease: Option<LeaseStatus>,
     /// True if PostgreSQL accepted writes at the last check.
     pub writable: bool,
     /// The system identifier, if it is known.
     pub system_id: Option<SystemId>,
+    /// True if the disk of PostgreSQL is full.
+    pub disk_full: bool,
+    /// Why clients must not use this primary yet. Empty if they may.
+    pub untested: String,
+    /// Unknown clients that used a member's name for replication.
+    pub foreign_senders: ForeignWalSenders,
+    /// Values for alerts, at most a minute old.
+    pub statistics: Arc<Statistics>,
+}
+
+/// The settings in force that answers need.
+#[derive(Debug, Clone)]
+pub struct PublishedSettings {
     /// This node's tags.
     pub tags: Tags,
-    /// Parameters that need a restart: name → (old, new).
-    pub pending_restart: BTreeMap<String, (String, String)>,
-    /// True if a restart is pending, even if the reason is not known.
-    pub pending_restart_flag: bool,
-    /// A scheduled restart.
-    pub scheduled_restart: Option<Value>,
     /// True if the cluster is paused.
     pub pause: bool,
     /// True for a standby cluster.
     pub standby_cluster: bool,
-    /// True if this node is a synchronous standby.
-    pub sync_standby: bool,
-    /// True if this node is a quorum standby.
-    pub quorum_standby: bool,
-    /// When the store last answered, also as Unix time in seconds.
-    pub store_seen: Option<(Moment, u64)>,
-    /// True if the cluster has a leader according to the store.
-    pub leader_known: bool,
-    /// The leader's last published WAL position.
-    pub optime: Option<Lsn>,
     /// The ttl of the leader lease.
     pub ttl: Duration,
     /// The maximum time between two runs of the main loop.
     pub loop_wait: Duration,
+    /// The maximum lag of a ready replica, in bytes (`maximum_lag_on_failover`).
+    pub maximum_lag: u64,
+}
+
+/// Restarts that are needed or scheduled.
+#[derive(Debug, Clone)]
+pub struct RestartStatus {
+    /// Parameters that need a restart: name → (old, new).
+    pub parameters: BTreeMap<String, (String, String)>,
+    /// True if a restart is pending, even if the reason is not known.
+    pub pending: bool,
+    /// A scheduled restart.
+    pub scheduled: Option<Value>,
+}
+
+/// This node's part in replication.
+#[derive(Debug, Clone)]
+pub struct ReplicationStatus {
+    /// True if this node is a synchronous standby.
+    pub sync_standby: bool,
+    /// True if this node is a quorum standby.
+    pub quorum_standby: bool,
+    /// The epoch of the only leader that this standby replicates from; 0 if there may be an older
+    /// one. See [`crate::peer::PeerAnswer::replicates_from_epoch`].
+    pub replicates_from_epoch: Epoch,
+    /// The progress while the data directory is copied from another server; otherwise empty.
+    pub copying: String,
+    /// Why the last copy failed; empty if it succeeded.
+    pub copy_failed: String,
+    /// Logical slots whose clients could continue if this node became leader. `None` on a standby
+    /// that does not get slots.
+    pub logical_slots: Option<Vec<String>>,
+}
+
+/// What this node knows of the store and its records.
+#[derive(Debug, Clone)]
+pub struct StoreStatus {
+    /// When the store last answered, also as Unix time in seconds.
+    pub last_answer: Option<(Moment, u64)>,
+    /// True if the cluster has a leader according to the store.
+    pub leader_known: bool,
+    /// The leader's last published WAL position.
+    pub optime: Option<Lsn>,
+    /// The highest timeline according to the store.
+    pub known_timeline: Timeline,
+    /// True if the store is full. Leases can be renewed, but failover is impossible.
+    pub full: bool,
+    /// Voters of the embedded store that have been silent for a minute, if this node leads the store.
+    pub silent_voters: usize,
+    /// True if the daemon has started and the store has not answered yet. The node then knows too
+    /// little for elections.
+    pub never_answered: bool,
+}
+
+/// Whether this node may stay or become the leader.
+#[derive(Debug, Clone)]
+pub struct FailoverStatus {
     /// Until when a leader may continue in failsafe mode.
     pub failsafe_until: Option<Moment>,
     /// True if a watchdog or the lease firewall is required but does not work.
     pub watchdog_failed: bool,
-    /// The highest timeline according to the store.
-    pub known_timeline: Timeline,
-    /// The epoch of the only leader that this standby replicates from; 0 if there may be an older
-    /// one. See [`crate::peer::PeerAnswer::replicates_from_epoch`].
-    pub replicates_from_epoch: Epoch,
     /// True if this leader reaches neither the store nor a majority of the members, so that another
     /// member may have replaced it (`failure_timeout`).
     pub cut_off: bool,
     /// The epoch of the leader whose host does not answer to this node; 0 if it hears the leader.
     pub silent_leader_epoch: Epoch,
-    /// The maximum lag of a ready replica, in bytes (`maximum_lag_on_failover`).
-    pub maximum_lag: u64,
-    /// When the last run of the main loop ended.
-    pub last_cycle: Moment,
-    /// The last decision, and why each member cannot become leader.
-    pub why: LastDecision,
     /// The state of the fencer process.
-    pub guard: FencerStatus,
-    /// True if the store is full. Leases can be renewed, but failover is impossible.
-    pub store_full: bool,
-    /// Voters of the embedded store that have been silent for a minute, if this node leads the store.
-    pub silent_voters: usize,
-    /// True if the disk of PostgreSQL is full.
-    pub no_room: bool,
+    pub fencer: FencerStatus,
     /// True if this standby's settings are lower than the primary's. PostgreSQL would stop when
     /// promoted.
     pub low_settings: bool,
@@ -225,26 +287,6 @@ pub struct NodeStatus {
     pub restored_backup: bool,
     /// Why this node cannot become leader; empty if there is no reason on this node.
     pub withheld: String,
-    /// Why clients must not use this primary yet. Empty if they may.
-    pub untested: String,
-    /// The progress while the data directory is copied from another server; otherwise empty.
-    pub copying: String,
-    /// Why the last copy failed; empty if it succeeded.
-    pub copy_failed: String,
-    /// Unknown clients that used a member's name for replication.
-    pub strangers: ForeignWalSenders,
-    /// Logical slots whose clients could continue if this node became leader. `None` on a standby
-    /// that does not get slots.
-    pub logical_slots: Option<Vec<String>>,
-    /// Actions that have failed for more than a minute, oldest first.
-    pub retrying: Vec<Retrying>,
-    /// The backups. Only the leader knows them.
-    pub backups: Arc<BackupCatalog>,
-    /// True if the daemon has started and the store has not answered yet. The node then knows too
-    /// little for elections.
-    pub waits_for_store: bool,
-    /// Values for alerts, at most a minute old.
-    pub statistics: Arc<Statistics>,
 }
 
 /// An action that fails repeatedly. Shown as: "n1 has tried since 10:03 to `what`: `cause`;
@@ -270,51 +312,59 @@ impl NodeStatus {
         Self {
             scope,
             name,
-            looked: Moment::default(),
-            state: PostgresState::Unknown,
-            role: PostgresRole::Uninitialized,
-            server: None,
+            postgres: PostgresStatus {
+                checked_at: Moment::default(),
+                state: PostgresState::Unknown,
+                role: PostgresRole::Uninitialized,
+                server: None,
+                writable: false,
+                system_id: None,
+                disk_full: false,
+                untested: String::new(),
+                foreign_senders: ForeignWalSenders::default(),
+                statistics: Arc::default(),
+            },
             lease: None,
-            writable: false,
-            system_id: None,
-            tags: Tags::default(),
-            pending_restart: BTreeMap::new(),
-            pending_restart_flag: false,
-            scheduled_restart: None,
-            pause: false,
-            standby_cluster: false,
-            sync_standby: false,
-            quorum_standby: false,
-            store_seen: None,
-            leader_known: false,
-            optime: None,
-            ttl: Duration::from_secs(30),
-            loop_wait: Duration::from_secs(10),
-            failsafe_until: None,
-            watchdog_failed: false,
-            known_timeline: Timeline(0),
-            replicates_from_epoch: Epoch(0),
-            cut_off: false,
-            silent_leader_epoch: Epoch(0),
-            maximum_lag: 1_048_576,
+            settings: PublishedSettings {
+                tags: Tags::default(),
+                pause: false,
+                standby_cluster: false,
+                ttl: Duration::from_secs(30),
+                loop_wait: Duration::from_secs(10),
+                maximum_lag: 1_048_576,
+            },
+            restart: RestartStatus { parameters: BTreeMap::new(), pending: false, scheduled: None },
+            replication: ReplicationStatus {
+                sync_standby: false,
+                quorum_standby: false,
+                replicates_from_epoch: Epoch(0),
+                copying: String::new(),
+                copy_failed: String::new(),
+                logical_slots: None,
+            },
+            store: StoreStatus {
+                last_answer: None,
+                leader_known: false,
+                optime: None,
+                known_timeline: Timeline(0),
+                full: false,
+                silent_voters: 0,
+                never_answered: false,
+            },
+            failover: FailoverStatus {
+                failsafe_until: None,
+                watchdog_failed: false,
+                cut_off: false,
+                silent_leader_epoch: Epoch(0),
+                fencer: FencerStatus::default(),
+                low_settings: false,
+                restored_backup: false,
+                withheld: String::new(),
+            },
             last_cycle: Moment::default(),
             why: LastDecision::default(),
-            guard: FencerStatus::default(),
-            store_full: false,
-            silent_voters: 0,
-            no_room: false,
-            low_settings: false,
-            restored_backup: false,
-            withheld: String::new(),
-            untested: String::new(),
-            copying: String::new(),
-            copy_failed: String::new(),
-            strangers: ForeignWalSenders::default(),
-            logical_slots: None,
             retrying: Vec::new(),
             backups: Arc::default(),
-            waits_for_store: false,
-            statistics: Arc::default(),
         }
     }
 }

@@ -24,9 +24,9 @@ impl World {
         for name in self.names().iter() {
             let (node, leads) = (&self.nodes[name], self.has_lease(name));
             let unwatched =
-                node.server.writable() && (node.server.unwatched && !leads || node.knows_no_promise());
-            if unwatched != node.server.unwatched {
-                self.node(name).server.unwatched = unwatched;
+                node.server.writable() && (node.server.writes.unwatched && !leads || node.knows_no_promise());
+            if unwatched != node.server.writes.unwatched {
+                self.node(name).server.writes.unwatched = unwatched;
             }
         }
         self.one_writer();
@@ -66,10 +66,11 @@ impl World {
     /// allowed for a short time.
     fn one_writer(&mut self) {
         // A replaced leader takes writes until it notices, but it can confirm none of them.
-        let writes =
-            |node: &&SimNode| node.server.writable() && !self.replaced.may_run(node.server.epoch, self.now);
+        let writes = |node: &&SimNode| {
+            node.server.writable() && !self.checks.replaced.may_run(node.server.writes.epoch, self.now)
+        };
         if self.nodes.values().filter(writes).count() < 2 {
-            self.both_since = None;
+            self.checks.both_since = None;
             return;
         }
         let writers: Vec<_> = self
@@ -78,7 +79,7 @@ impl World {
             .filter(|node| writes(node) && node.stopped.host.is_none())
             .filter(|node| !node.is_unfenced() || node.has_open_port(self.now))
             .filter_map(|node| Some((&node.name, node.daemon.as_ref()?, node.clock.shows(self.now))))
-            .filter(|(_, daemon, _)| daemon.view.is_some() && !daemon.settings.pause)
+            .filter(|(_, daemon, _)| daemon.store.view.is_some() && !daemon.settings.pause)
             .collect();
         let leading = writers.iter().filter(|(_, daemon, local)| daemon.leads(*local)).count();
         let names: Vec<String> = writers.iter().map(|(name, ..)| name.to_string()).collect();
@@ -86,11 +87,11 @@ impl World {
             self.broken(format!("{} take writes under valid leases", names.join(" and ")));
         }
         if names.len() < 2 {
-            self.both_since = None;
+            self.checks.both_since = None;
             return;
         }
         let now = self.now;
-        let since = *self.both_since.get_or_insert(now);
+        let since = *self.checks.both_since.get_or_insert(now);
         if now.since(since) > OVERLAP && !self.excused() {
             self.broken(format!("{} took writes side by side for too long", names.join(" and ")));
         }
@@ -102,12 +103,15 @@ impl World {
         let often = if failed || only_asks(step) { OFTEN * 20 } else { OFTEN };
         let now = self.now;
         // With a delayed watch, nodes repeat some steps.
-        if !self.store.watch_delay.is_zero() {
+        if !self.store.faults.watch_delay.is_zero() {
             return;
         }
         let Some(daemon) = &mut self.node(name).daemon else { return };
-        let taken =
-            daemon.taken.entry(format!("{step}{}", if failed { " in vain" } else { "" })).or_default();
+        let taken = daemon
+            .cycle
+            .step_times
+            .entry(format!("{step}{}", if failed { " in vain" } else { "" }))
+            .or_default();
         taken.retain(|at| now.since(*at) < Duration::from_secs(60));
         taken.push(now);
         if taken.len() > often {
@@ -126,7 +130,7 @@ impl World {
             }
             _ => None,
         };
-        let held = daemon.held.filter(|held| local < held.soft);
+        let held = daemon.lease.held.filter(|held| local < held.soft);
         let wrong = epoch.is_some_and(|epoch| held.is_none_or(|held| held.epoch != epoch));
         let restart = matches!(task, Task::Restart { standby: None, .. });
         if wrong || (restart && held.is_none() && !daemon.settings.pause) {
@@ -148,7 +152,7 @@ impl World {
         if (offline || starts) && runs {
             self.broken(format!("{name} begins {task} under a running server"));
         }
-        if matches!(task, Task::Initdb) && matches!(self.store.initialize, Initialize::Done(_)) {
+        if matches!(task, Task::Initdb) && matches!(self.store.records.initialize, Initialize::Done(_)) {
             self.broken(format!("{name} creates a cluster that exists"));
         }
     }
@@ -159,10 +163,10 @@ impl World {
         if let Some(node) = self.nodes.values().find(|node| ends(node)) {
             return Some(format!("the daemon of {} is about to end", node.name));
         }
-        let Some(leader) = &self.store.leader else {
+        let Some(leader) = &self.store.records.leader else {
             // Only the operator can restore the records, and every node reports this.
             let waits = |node: &SimNode| {
-                let last = node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref());
+                let last = node.daemon.as_ref().and_then(|daemon| daemon.cycle.reason.as_ref());
                 let toxic = Reason::ToxicData(Unfinished::Rewind);
                 matches!(
                     last,
@@ -175,32 +179,35 @@ impl World {
                 ) || last == Some(&toxic)
                     || node.exited.is_some()
             };
-            let settled = self.nodes.values().all(waits) && self.store.initialize == Initialize::Absent;
+            let settled =
+                self.nodes.values().all(waits) && self.store.records.initialize == Initialize::Absent;
             return if settled { None } else { Some("no member holds the leader lease".into()) };
         };
         let Some(node) = self.nodes.get(&leader.name) else { return Some("a stranger leads".into()) };
         let follows = self.store.settings.standby_cluster.is_some();
-        if follows && (node.server.writable() || !node.server.streaming) {
+        if follows && (node.server.writable() || !node.server.standby.streaming) {
             return Some(format!("{} leads and does not follow the other cluster", leader.name));
         }
         if (!follows && !node.server.writable()) || !node.server.answers() {
             return Some(format!("{} leads and takes no writes", leader.name));
         }
-        if node.server.closed {
+        if node.server.commits.closed {
             return Some(format!("{} leads and lets no clients in", leader.name));
         }
         for other in self.nodes.values().filter(|other| other.name != leader.name) {
             let Some(daemon) = &other.daemon else {
                 // A server of another or unknown cluster is not a member.
-                if other.exited.is_some() && other.identity() == node.identity() && self.law.forgot.is_none()
+                if other.exited.is_some()
+                    && other.identity() == node.identity()
+                    && self.checks.commits.forgot.is_none()
                 {
                     return Some(format!("the daemon of {} has ended itself", other.name));
                 }
                 continue;
             };
-            let quarantined = matches!(daemon.last, Some(Reason::CannotRejoin(_)));
-            if !other.server.streaming && !quarantined {
-                let why = daemon.last.as_ref().map(ToString::to_string).unwrap_or_default();
+            let quarantined = matches!(daemon.cycle.reason, Some(Reason::CannotRejoin(_)));
+            if !other.server.standby.streaming && !quarantined {
+                let why = daemon.cycle.reason.as_ref().map(ToString::to_string).unwrap_or_default();
                 return Some(format!("{} does not stream: {why}", other.name));
             }
         }
@@ -209,19 +216,19 @@ impl World {
 
     /// Checks that there was no failover if there was no fault.
     pub(super) fn keeps_its_leader(&mut self) {
-        if self.mints > self.mints_then {
+        if self.mints > self.transcript.mints_then {
             self.broken("nothing befell the cluster, and somebody was promoted".to_owned());
         }
     }
 
     /// Returns a message if a scheduled switchover is due soon.
     fn impending(&self) -> Option<String> {
-        let asked = &self.store.failover.as_ref()?.value;
+        let asked = &self.store.records.failover.as_ref()?.value;
         let due: u64 = asked.scheduled_at.as_ref()?.parse().ok()?;
         let now = self.now.0 / 1_000_000_000;
         // An old one was meant for a former leader.
         let soon = (now.saturating_sub(5)..now + 60).contains(&due);
-        (soon && self.store.leader.is_some()).then(|| "a switchover is still to come".to_owned())
+        (soon && self.store.records.leader.is_some()).then(|| "a switchover is still to come".to_owned())
     }
 
     /// Ends all faults. The cluster must then become healthy within `bound`.

@@ -13,7 +13,7 @@ impl World {
     pub(super) fn begins_in_place(&mut self, name: &NodeName) {
         let strict = self.nodes[name].daemon.as_ref().is_some_and(|daemon| is_strict(&daemon.settings));
         let server = &mut self.node(name).server;
-        server.unread = server.dir.as_ref().filter(|_| strict).map(|dir| dir.wal.clone());
+        server.commits.unread = server.dir.as_ref().filter(|_| strict).map(|dir| dir.wal.clone());
     }
 
     /// Restarts a server after a crash, or after the recovery of a restored backup. Such a recovery
@@ -27,8 +27,8 @@ impl World {
         if recovers {
             server.promote(mint, Timeline(0));
         }
-        (server.epoch, server.closed) = (Some(epoch), closed);
-        let Some(log) = server.unread.take() else { return };
+        (server.writes.epoch, server.commits.closed) = (Some(epoch), closed);
+        let Some(log) = server.commits.unread.take() else { return };
         if !closed {
             self.lets_in(name, &log);
             return;
@@ -42,16 +42,19 @@ impl World {
     /// Stores the WAL that clients cannot read yet, before a restart.
     pub(super) fn keeps_unread(&mut self, name: &NodeName) {
         let server = &mut self.node(name).server;
-        server.unread =
-            server.dir.as_ref().filter(|_| server.closed && server.writable()).map(|dir| dir.wal.clone());
+        server.commits.unread = server
+            .dir
+            .as_ref()
+            .filter(|_| server.commits.closed && server.writable())
+            .map(|dir| dir.wal.clone());
     }
 
     /// Starts the server again.
     pub(super) fn starts_again(&mut self, name: &NodeName, epoch: Option<Epoch>, closed: bool) {
         let server = &mut self.node(name).server;
         server.start(true, None);
-        (server.epoch, server.closed) = (epoch, closed);
-        if let Some(log) = server.unread.take().filter(|_| !closed) {
+        (server.writes.epoch, server.commits.closed) = (epoch, closed);
+        if let Some(log) = server.commits.unread.take().filter(|_| !closed) {
             self.lets_in(name, &log);
         }
     }
@@ -59,13 +62,13 @@ impl World {
     /// From now on clients can read this WAL.
     fn lets_in(&mut self, name: &NodeName, log: &Wal) {
         let known = self.nodes[name].daemon.as_ref().is_some_and(|daemon| is_strict(&daemon.settings));
-        let mine = self.store.sync.as_ref().and_then(|sync| sync.value.leader.as_deref());
+        let mine = self.store.records.sync.as_ref().and_then(|sync| sync.value.leader.as_deref());
         if known && is_strict(&self.store.settings) && mine == Some(name.as_str()) {
-            keep(&mut self.law.promised, log);
+            keep(&mut self.checks.commits.promised, log);
         }
     }
 }
 
 fn is_strict(settings: &ClusterConfig) -> bool {
-    settings.synchronous_mode != SynchronousMode::Off && settings.synchronous_mode_strict && !settings.pause
+    settings.synchronous.mode != SynchronousMode::Off && settings.synchronous.strict && !settings.pause
 }

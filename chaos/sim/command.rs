@@ -62,7 +62,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         return Ok(());
     };
     let schedule = shrink::shrink(&random_script::script(*seed, asked.minutes), |schedule| {
-        let found = run::live(*seed, schedule, false, None).0.violations;
+        let found = run::live(*seed, schedule, false, None).0.outcome.violations;
         found.iter().any(|found| why.iter().any(|why| gist(found) == gist(why)))
     });
     println!(
@@ -115,7 +115,11 @@ fn list<S: AsRef<str>>(missed: &[S]) -> String {
 
 fn one(seed: u64, schedule: &str) -> anyhow::Result<()> {
     let (world, _) = run::live(seed, schedule, true, None);
-    println!("{schedule}\n----\n{}", world.log.join("\n"));
-    anyhow::ensure!(world.violations.is_empty(), "seed {seed}: {}", world.violations.join("; "));
+    println!("{schedule}\n----\n{}", world.transcript.lines.join("\n"));
+    anyhow::ensure!(
+        world.outcome.violations.is_empty(),
+        "seed {seed}: {}",
+        world.outcome.violations.join("; ")
+    );
     Ok(())
 }

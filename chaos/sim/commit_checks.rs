@@ -62,28 +62,28 @@ pub fn keep(logs: &mut Vec<Wal>, log: &Wal) {
 impl World {
     /// Records an acknowledged commit. It must not follow a commit of a later epoch.
     pub(super) fn told(&mut self, name: &NodeName, log: &Wal, promises: bool) {
-        self.law.commits += 1;
-        keep(&mut self.law.acknowledged, log);
+        self.checks.commits.commits += 1;
+        keep(&mut self.checks.commits.acknowledged, log);
         // In pause a server runs without a lease. After the pause it may run until the daemon knows
         // that and has stopped it.
         let node = &self.nodes[name];
         let pauses = node.daemon.as_ref().is_some_and(|daemon| daemon.settings.pause);
-        let rests = !self.has_lease(name) && (pauses || node.server.unwatched && self.excused());
+        let rests = !self.has_lease(name) && (pauses || node.server.writes.unwatched && self.excused());
         if promises && !self.store.settings.pause && !rests {
-            keep(&mut self.law.promised, log);
+            keep(&mut self.checks.commits.promised, log);
         }
-        let Some(epoch) = self.nodes[name].server.epoch.filter(|_| !self.store.settings.pause) else {
+        let Some(epoch) = self.nodes[name].server.writes.epoch.filter(|_| !self.store.settings.pause) else {
             return;
         };
-        let unwatched = self.nodes[name].knows_no_promise() || self.nodes[name].server.unwatched;
-        match &self.law.newest {
+        let unwatched = self.nodes[name].knows_no_promise() || self.nodes[name].server.writes.unwatched;
+        match &self.checks.commits.newest {
             // The store was restored: this is the node's own older epoch, or one that it could not
             // know to be over.
-            Some((newest, who)) if *newest > epoch && self.law.is_its_own(name, who) => {}
+            Some((newest, who)) if *newest > epoch && self.checks.commits.is_its_own(name, who) => {}
             Some((newest, _))
                 if *newest > epoch && (self.excused() || unwatched || self.has_unnoticed_list(name)) =>
             {
-                self.law.late += 1;
+                self.checks.commits.late += 1;
             }
             Some((newest, _)) if *newest > epoch => {
                 let newest = newest.0;
@@ -92,7 +92,7 @@ impl World {
                     epoch.0
                 ));
             }
-            _ => self.law.newest = Some((epoch, name.clone())),
+            _ => self.checks.commits.newest = Some((epoch, name.clone())),
         }
     }
 
@@ -100,13 +100,15 @@ impl World {
     /// lease (reliability 6.6).
     pub(super) fn excuse(&mut self, span: Duration) {
         let until = self.now + span;
-        self.law.excused = Some(self.law.excused.map_or(until, |before| before.max(until)));
+        self.checks.commits.excused =
+            Some(self.checks.commits.excused.map_or(until, |before| before.max(until)));
     }
 
     /// Handles a new leader after the store lost its data. If no reachable node knows the old
     /// history, commits that the new leader lacks count as lost.
     pub(super) fn ignorance(&mut self, name: &NodeName) {
-        let Some(claimed) = self.law.forgot.filter(|claimed| self.nodes[name].known().timeline < *claimed)
+        let Some(claimed) =
+            self.checks.commits.forgot.filter(|claimed| self.nodes[name].known().timeline < *claimed)
         else {
             return;
         };
@@ -119,14 +121,14 @@ impl World {
             return;
         }
         self.lacks(name);
-        self.law.ignorant = Some(name.clone());
+        self.checks.commits.ignorant = Some(name.clone());
     }
 
     /// Removes commits that this node lacks from those that must not be lost.
     fn lacks(&mut self, name: &NodeName) {
         if let Some(dir) = &self.nodes[name].server.dir {
             let wal = dir.wal.clone();
-            self.law.promised.retain(|written| written.is_part_of(&wal));
+            self.checks.commits.promised.retain(|written| written.is_part_of(&wal));
         }
     }
 
@@ -134,18 +136,18 @@ impl World {
     /// while another member led. Its new commits are lost when that member returns. If the store
     /// lost its data too, no node can detect this.
     pub(super) fn outlives(&mut self, name: &NodeName) {
-        let Some(epoch) = self.node(name).server.outlived.take() else { return };
+        let Some(epoch) = self.node(name).server.writes.outlived.take() else { return };
         let mut others = self.nodes.values().filter(|node| node.name != *name);
         let beyond = others.any(|other| other.known().led.is_some_and(|led| led > epoch));
-        self.node(name).server.beyond |= beyond;
-        if beyond && self.law.forgot.is_some() {
+        self.node(name).server.writes.beyond |= beyond;
+        if beyond && self.checks.commits.forgot.is_some() {
             self.lacks(name);
         }
     }
 
     /// True if the test has recently broken an assumption of the lease.
     pub(super) fn excused(&self) -> bool {
-        self.store.settings.pause || self.law.excused.is_some_and(|until| self.now <= until)
+        self.store.settings.pause || self.checks.commits.excused.is_some_and(|until| self.now <= until)
     }
 
     /// Clients write to every server that accepts writes.
@@ -158,8 +160,11 @@ impl World {
         for name in self.names().iter() {
             let node = &self.nodes[name];
             let server = &node.server;
-            let open = server.writable() && server.answers() && !server.closed && node.stopped.host.is_none();
-            if !open || server.waiting.len() >= PATIENT {
+            let open = server.writable()
+                && server.answers()
+                && !server.commits.closed
+                && node.stopped.host.is_none();
+            if !open || server.commits.waiting.len() >= PATIENT {
                 continue;
             }
             let bytes = 1 + self.chances.roll(RandomPurpose::Clients, 0x20);
@@ -175,35 +180,35 @@ impl World {
     /// an operator accepted data loss.
     pub(super) fn nothing_promised_is_lost(&mut self) {
         let settings = &self.store.settings;
-        let off = settings.synchronous_mode == SynchronousMode::Off;
+        let off = settings.synchronous.mode == SynchronousMode::Off;
         if off {
-            self.law.promised.clear();
+            self.checks.commits.promised.clear();
         }
         // In pause the operator decides, so this rule does not apply.
-        if settings.pause || (self.law.promised.is_empty() && !self.law.losing) {
+        if settings.pause || (self.checks.commits.promised.is_empty() && !self.checks.commits.losing) {
             return;
         }
         // A leader key that another process wrote for this node does not count.
         let leading = self.nodes.values().find(|node| {
-            let epoch = node.daemon.as_ref().and_then(|daemon| daemon.held).map(|held| held.epoch);
+            let epoch = node.daemon.as_ref().and_then(|daemon| daemon.lease.held).map(|held| held.epoch);
             node.server.writable()
                 && node.daemon.as_ref().is_some_and(|daemon| daemon.leads(node.clock.shows(self.now)))
-                && self.store.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
+                && self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch)
         });
         let Some(node) = leading else { return };
         let Some(wal) = node.server.dir.as_ref().map(|dir| dir.wal.clone()) else { return };
-        let (name, asked) = (node.name.clone(), self.store.failover.is_some());
-        if self.law.losing {
-            let taken = self.store.sync.as_ref().and_then(|sync| sync.value.leader.clone());
+        let (name, asked) = (node.name.clone(), self.store.records.failover.is_some());
+        if self.checks.commits.losing {
+            let taken = self.store.records.sync.as_ref().and_then(|sync| sync.value.leader.clone());
             // Commits that the old leader acknowledges until it stops are lost too.
             let alone = self.nodes.values().filter(|node| node.server.writable()).count() == 1;
             if !asked && alone && (off || taken.as_deref() == Some(name.as_str())) {
-                self.law.losing = false;
-                self.law.promised.retain(|written| written.is_part_of(&wal));
+                self.checks.commits.losing = false;
+                self.checks.commits.promised.retain(|written| written.is_part_of(&wal));
             }
             return;
         }
-        if let Some(lost) = self.law.promised.iter().find(|written| !written.is_part_of(&wal)) {
+        if let Some(lost) = self.checks.commits.promised.iter().find(|written| !written.is_part_of(&wal)) {
             let at = Lsn(lost.end);
             self.broken(format!("{name} takes writes and lacks a commit at {at} that was acknowledged"));
         }
@@ -212,9 +217,9 @@ impl World {
     /// Checks that enough members of the sync record have every promised commit. The quorum says how
     /// many may lack one, because a candidate asks the others.
     pub(super) fn candidates_have_every_commit(&mut self) {
-        let Some(sync) = self.store.sync.as_ref().map(|sync| &sync.value) else { return };
-        let is_off = self.law.losing || self.store.settings.pause || self.store.sync_is_old;
-        if self.law.promised.is_empty() || is_off {
+        let Some(sync) = self.store.records.sync.as_ref().map(|sync| &sync.value) else { return };
+        let is_off = self.checks.commits.losing || self.store.settings.pause || self.store.sync_is_old;
+        if self.checks.commits.promised.is_empty() || is_off {
             return;
         }
         let lacks = |name: &&String| {
@@ -222,7 +227,7 @@ impl World {
             let dir = node.and_then(|node| node.server.dir.as_ref());
             // A server without usable data cannot lead, nor one that was rewound and lacks WAL.
             let able = dir.filter(|dir| dir.marker.is_none() && dir.floor.is_none());
-            able.is_some_and(|dir| self.law.promised.iter().any(|log| !log.is_part_of(&dir.wal)))
+            able.is_some_and(|dir| self.checks.commits.promised.iter().any(|log| !log.is_part_of(&dir.wal)))
         };
         let lacking: Vec<String> = sync.standbys.iter().filter(lacks).cloned().collect();
         if lacking.len() > usize::try_from(sync.quorum).unwrap_or(usize::MAX) {
@@ -235,15 +240,15 @@ impl World {
     pub(super) fn loss_is_bounded(&mut self, name: &NodeName) {
         let settings = &self.store.settings;
         let Some(dir) = &self.nodes[name].server.dir else { return };
-        let bound = dir.wal.end.saturating_add(settings.maximum_lag_on_failover);
-        let published = self.store.status.optime.unwrap_or_default();
+        let bound = dir.wal.end.saturating_add(settings.failover.maximum_lag);
+        let published = self.store.records.status.optime.unwrap_or_default();
         // Skip a promotion that ended after its lease: the published position belongs to a later
         // leader.
-        let takes_over = self.store.leader.as_ref().is_some_and(|leader| leader.name == *name);
+        let takes_over = self.store.records.leader.as_ref().is_some_and(|leader| leader.name == *name);
         if takes_over
             && published.0 > bound
-            && self.store.failover.is_none()
-            && !self.law.losing
+            && self.store.records.failover.is_none()
+            && !self.checks.commits.losing
             && !settings.pause
         {
             self.broken(format!(
@@ -258,13 +263,13 @@ impl World {
     pub(super) fn begins_anew(&mut self, name: &NodeName) {
         let tells = |node: &SimNode| {
             let awake = node.daemon.is_some() && node.stopped.daemon.is_none() && node.stopped.host.is_none();
-            let listed = self.store.members.contains_key(&node.name);
+            let listed = self.store.records.members.contains_key(&node.name);
             awake && listed && !node.is_unfinished() && self.passes(Traffic::Rest, name, &node.name)
         };
         let told = self.nodes.values().any(|node| node.identity().is_some() && tells(node));
         if !told && self.store.identities.is_empty() {
-            self.law.promised.clear();
-            self.law.acknowledged.clear();
+            self.checks.commits.promised.clear();
+            self.checks.commits.acknowledged.clear();
         }
     }
 
@@ -275,7 +280,7 @@ impl World {
             let mut dirs = self.nodes.values().filter_map(|node| node.server.dir.as_ref());
             dirs.any(|dir| log.is_part_of(&dir.wal))
         };
-        self.law.promised.retain(is_left);
+        self.checks.commits.promised.retain(is_left);
     }
 
     /// Checks before a data directory is removed that other nodes have all promised commits (S4).
@@ -285,8 +290,11 @@ impl World {
             others.any(|node| node.server.dir.as_ref().is_some_and(|dir| log.is_part_of(&dir.wal)))
         };
         let here = self.nodes[name].server.dir.as_ref().map(|dir| &dir.wal);
-        let mut held = self.law.promised.iter().filter(|log| here.is_some_and(|wal| log.is_part_of(wal)));
-        if let Some(end) = held.find(|log| !elsewhere(log)).map(|log| log.end).filter(|_| !self.law.losing) {
+        let mut held =
+            self.checks.commits.promised.iter().filter(|log| here.is_some_and(|wal| log.is_part_of(wal)));
+        if let Some(end) =
+            held.find(|log| !elsewhere(log)).map(|log| log.end).filter(|_| !self.checks.commits.losing)
+        {
             self.broken(format!("{name} gives up the last copy of an acknowledged commit at {}", Lsn(end)));
         }
     }

@@ -50,17 +50,17 @@ impl World {
             (["resume"], _) if self.store.settings.pause && self.writers() > 1 => self.hit("F152"),
             _ => {}
         }
-        if self.cuts.len() + self.kinds.len() + self.deaf.len() >= 3 {
+        if self.network.cuts.len() + self.network.traffic_cuts.len() + self.network.one_way_cuts.len() >= 3 {
             self.hit("F70");
         }
     }
 
     fn leads(&self, name: &NodeName) -> bool {
-        self.store.leader.as_ref().is_some_and(|leader| leader.name == *name)
+        self.store.records.leader.as_ref().is_some_and(|leader| leader.name == *name)
     }
 
     fn leads_named(&self, name: &str) -> bool {
-        self.store.leader.as_ref().is_some_and(|leader| leader.name.as_str() == name)
+        self.store.records.leader.as_ref().is_some_and(|leader| leader.name.as_str() == name)
     }
 
     fn writers(&self) -> usize {
@@ -75,9 +75,11 @@ impl World {
         let task = daemon.job.as_ref().map(|(job, _)| job.task.clone());
         let settled = server.dir.as_ref().is_some_and(|dir| dir.settled);
         let (held, writable, promotes) =
-            (daemon.held.is_some(), server.writable(), server.promotes.is_some());
-        let compares =
-            matches!(daemon.last, Some(Reason::AskOthers | Reason::BestCandidate | Reason::WaitForMembers));
+            (daemon.lease.held.is_some(), server.writable(), server.promotes.is_some());
+        let compares = matches!(
+            daemon.cycle.reason,
+            Some(Reason::AskOthers | Reason::BestCandidate | Reason::WaitForMembers)
+        );
         let down = server.process == ProcessState::Gone;
         let source = self.nodes.values().any(|other| {
             let job = other.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());
@@ -109,10 +111,10 @@ impl World {
 
     /// F135: the leader and its only synchronous standby are gone, and a third node still runs.
     fn mark_last_two(&mut self, name: &NodeName) {
-        if self.store.settings.synchronous_mode == SynchronousMode::Off {
+        if self.store.settings.synchronous.mode == SynchronousMode::Off {
             return;
         }
-        let Some(sync) = self.store.sync.as_ref().map(|sync| sync.value.clone()) else { return };
+        let Some(sync) = self.store.records.sync.as_ref().map(|sync| sync.value.clone()) else { return };
         let gone = |who: &str| {
             who == name.as_str()
                 || self
@@ -145,7 +147,8 @@ impl World {
             self.hit("F26");
         }
         let empty = |node: &super::node::SimNode| node.server.dir.is_none();
-        if self.nodes.values().all(empty) && matches!(self.store.initialize, dcs::Initialize::Done(_)) {
+        if self.nodes.values().all(empty) && matches!(self.store.records.initialize, dcs::Initialize::Done(_))
+        {
             self.hit("F145");
         }
     }
@@ -155,7 +158,7 @@ impl World {
         let node = &self.nodes[name];
         let Some(daemon) = &node.daemon else { return };
         let long = |since: Moment| self.now.since(since) > self.store.settings.ttl;
-        let led = daemon.held.is_some();
+        let led = daemon.lease.held.is_some();
         let rows = [
             (led && node.stopped.daemon.is_some_and(long), "F35"),
             (led && node.stopped.lease.is_some_and(long), "F36"),
@@ -196,7 +199,7 @@ impl World {
         for (_, row) in rows.iter().filter(|(is, _)| *is) {
             self.hit(row);
         }
-        let behind = self.nodes[name].server.unreplayed > 0;
+        let behind = self.nodes[name].server.standby.unreplayed > 0;
         if behind && matches!(decision.because, Reason::BestCandidate | Reason::PromoteWithLease) {
             self.hit("F101");
             self.hit("F116");
@@ -211,7 +214,7 @@ impl World {
     /// Marks rows for a finished job.
     pub(super) fn mark_job(&mut self, name: &NodeName, job: &Job, failure: Option<&str>) {
         let span = self.clock(name).since(job.since);
-        let leader = self.store.leader.as_ref().map(|leader| leader.name.clone());
+        let leader = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
         match (&job.task, failure) {
             (Task::Rewind { .. }, None) if span > self.store.settings.loop_wait => self.hit("F17"),
             (Task::Clone { from, .. } | Task::Reclone { from, .. }, _) if leader.as_ref() != Some(from) => {
@@ -221,7 +224,7 @@ impl World {
                 self.hit("F110");
             }
             (Task::Promote { epoch, .. }, Some(_))
-                if self.store.leader.as_ref().is_none_or(|leader| leader.epoch != *epoch) =>
+                if self.store.records.leader.as_ref().is_none_or(|leader| leader.epoch != *epoch) =>
             {
                 self.hit("F67");
             }

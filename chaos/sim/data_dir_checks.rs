@@ -12,13 +12,13 @@ pub(super) const AT_RISK: &str =
 impl World {
     /// True if this job must fail at once without a change, because the local copy must be kept.
     pub(super) fn refuses(&self, name: &NodeName, task: &Task) -> bool {
-        self.nodes[name].refused && matches!(task, Task::Rewind { .. } | Task::Reclone { .. })
+        self.nodes[name].faults.refused && matches!(task, Task::Rewind { .. } | Task::Reclone { .. })
     }
 
     /// Returns the result of the check before the server is stopped.
     pub(super) fn consent(&self, name: &NodeName) -> ReinitCheck {
-        let leader = self.store.leader.as_ref().map(|leader| leader.name.clone());
-        if self.nodes[name].refused {
+        let leader = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
+        if self.nodes[name].faults.refused {
             return ReinitCheck::Refused(AT_RISK.into());
         }
         let proves = leader.is_some_and(|leader| {
@@ -42,7 +42,7 @@ impl World {
         if self.nodes[name].server.process != ProcessState::Gone {
             return Err("refused: processes of the instance are left".into());
         }
-        if self.nodes[name].server.unreadable {
+        if self.nodes[name].server.disk.unreadable {
             return Err("refused: the data directory cannot be read".into());
         }
         let unfinished = self.nodes[name].server.dir.as_ref().and_then(|dir| dir.marker);
@@ -51,7 +51,7 @@ impl World {
                 && unfinished == Some(Unfinished::Bootstrap) => {}
             None => return Err("refused: nothing proves another copy".into()),
             Some(leader) => {
-                let holds = self.store.leader.as_ref().is_some_and(|held| held.name == *leader);
+                let holds = self.store.records.leader.as_ref().is_some_and(|held| held.name == *leader);
                 let writable = self.nodes.get(leader).is_some_and(|node| node.server.writable());
                 if !holds || !writable || !self.linked(name, leader) {
                     return Err(format!("refused: {leader} does not prove to lead and to take writes"));

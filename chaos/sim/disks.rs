@@ -9,12 +9,12 @@ impl World {
     pub(super) fn disk_verb(&mut self, verb: &str, name: &NodeName) -> bool {
         let server = &mut self.node(name).server;
         match verb {
-            "wipe" => (server.dir, server.vanished) = (None, server.writable()),
-            "unreadable" => server.unreadable = true,
-            "readable" => server.unreadable = false,
-            "unseen" => server.unseen = true,
-            "seen" => server.unseen = false,
-            "damage" => server.damaged = true,
+            "wipe" => (server.dir, server.disk.vanished) = (None, server.writable()),
+            "unreadable" => server.disk.unreadable = true,
+            "readable" => server.disk.unreadable = false,
+            "unseen" => server.disk.unavailable = true,
+            "seen" => server.disk.unavailable = false,
+            "damage" => server.disk.damaged = true,
             _ => return false,
         }
         if !matches!(verb, "unreadable" | "unseen") {

@@ -8,15 +8,15 @@ use super::script_commands::{CommandResult, known};
 impl World {
     /// True if the leader has every acknowledged write.
     fn keeps_everything(&self) -> bool {
-        let leader = self.store.leader.as_ref().and_then(|leader| self.nodes.get(&leader.name));
+        let leader = self.store.records.leader.as_ref().and_then(|leader| self.nodes.get(&leader.name));
         let wal = leader.and_then(|node| Some(&node.server.dir.as_ref()?.wal));
-        wal.is_some_and(|wal| self.law.acknowledged.iter().all(|written| written.is_part_of(wal)))
+        wal.is_some_and(|wal| self.checks.commits.acknowledged.iter().all(|written| written.is_part_of(wal)))
     }
 
     /// Checks one expectation, such as `expect leader n2`, `expect streaming n1` or `expect nothing
     /// lost`.
     pub(super) fn expect(&mut self, what: &[&str]) -> CommandResult {
-        let leader = self.store.leader.as_ref().map(|leader| leader.name.to_string());
+        let leader = self.store.records.leader.as_ref().map(|leader| leader.name.to_string());
         let met = match what {
             ["leader", name] => {
                 leader.as_deref() == Some(*name) && {
@@ -26,7 +26,7 @@ impl World {
             }
             ["nobody", "leads"] => leader.is_none(),
             ["sync", wanted @ ..] => self.synchronous_are(wanted),
-            ["waiting", name] => !self.nodes[&known(self, name)?].server.waiting.is_empty(),
+            ["waiting", name] => !self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),
             ["nothing", "lost"] => self.keeps_everything(),
             ["something", "lost"] => !self.keeps_everything(),
             ["timeline", name, number] => {
@@ -36,10 +36,10 @@ impl World {
             [state, name] => {
                 let node = &self.nodes[&known(self, name)?];
                 match *state {
-                    "streaming" => node.server.streaming,
+                    "streaming" => node.server.standby.streaming,
                     "primary" => node.server.writable(),
-                    "open" => node.server.writable() && !node.server.closed,
-                    "closed" => node.server.writable() && node.server.closed,
+                    "open" => node.server.writable() && !node.server.commits.closed,
+                    "closed" => node.server.writable() && node.server.commits.closed,
                     "stopped" => node.server.process == ProcessState::Gone,
                     "standby" => node.server.process == ProcessState::Postmaster && !node.server.primary,
                     "exited" => node.exited.is_some(),

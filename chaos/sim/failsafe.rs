@@ -34,15 +34,15 @@ const VOTE_TTLS: u32 = 4;
 impl SimDaemon {
     /// Returns the record that this leader wrote, if the watched view does not show it yet.
     pub fn unseen(&self) -> Vec<FailsafeVoters> {
-        let written = self.written.iter();
-        let unseen =
-            written.filter(|(revision, _)| self.view.as_ref().is_none_or(|view| view.revision < *revision));
+        let written = self.failsafe.written.iter();
+        let unseen = written
+            .filter(|(revision, _)| self.store.view.as_ref().is_none_or(|view| view.revision < *revision));
         unseen.map(|(_, voters)| voters.clone()).collect()
     }
 
     /// Returns the answers to questions of this kind.
     fn answers(&mut self, votes: bool) -> &mut BTreeMap<NodeName, FailsafeAnswer> {
-        if votes { &mut self.votes } else { &mut self.leaves }
+        if votes { &mut self.failsafe.votes } else { &mut self.failsafe.promises }
     }
 }
 
@@ -51,7 +51,7 @@ impl World {
     pub(super) fn seek_leave(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
         let sent = self.now;
         let daemon = self.daemon(name);
-        let (Some(held), span) = (daemon.held, daemon.settings.ttl) else { return };
+        let (Some(held), span) = (daemon.lease.held, daemon.settings.ttl) else { return };
         let asked = MemberPromise { epoch: held.epoch, sent, span, forgetful: false };
         names.iter().for_each(|who| self.ask_leave(name, who, asked, false));
     }
@@ -66,28 +66,33 @@ impl World {
     fn ask_leave(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
         let heard = name == who || self.passes(Traffic::Rest, name, who);
         let after = if heard { ANSWER + self.jitter(30) } else { PATIENCE };
-        let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].forgetful);
+        let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].config.forgetful);
         let daemon = self.daemon(name);
         let none =
             FailsafeAnswer { asked: local, open: true, said: FailsafeReply::Nothing, given: None, at: None };
         let answer = daemon.answers(votes).entry(who.clone()).or_insert(none);
         (answer.asked, answer.open) = (local, true);
         let given = MemberPromise { sent: local, forgetful, ..asked };
-        daemon.questions.push(SimFailsafeRequest { due: now + after, who: who.clone(), given, votes });
+        daemon.failsafe.questions.push(SimFailsafeRequest {
+            due: now + after,
+            who: who.clone(),
+            given,
+            votes,
+        });
     }
 
     /// Handles the answers that are due. Returns true if there were any.
     pub(super) fn leaves_arrive(&mut self, name: &NodeName) -> bool {
         let now = self.now;
         let due: Vec<SimFailsafeRequest> =
-            self.daemon(name).questions.extract_if(.., |question| question.due <= now).collect();
+            self.daemon(name).failsafe.questions.extract_if(.., |question| question.due <= now).collect();
         for SimFailsafeRequest { who, given, votes, .. } in &due {
             let said = match votes {
                 true => self.answer_vote(name, who, given),
                 false => self.answer_leave(name, who, given),
             };
             let local = self.clock(name);
-            let at = self.nodes[who].member().xlog_location;
+            let at = self.nodes[who].member().wal.xlog_location;
             let leave = self.daemon(name).answers(*votes).entry(who.clone());
             let none =
                 FailsafeAnswer { asked: local, open: false, said: said.clone(), given: None, at: None };
@@ -107,10 +112,10 @@ impl World {
         let until = local + asked.span;
         let node = self.node(who);
         let Some(daemon) = node.daemon.as_ref().filter(|_| heard) else { return FailsafeReply::Nothing };
-        if daemon.held.is_some_and(|held| local < held.hard) || node.server.writable() {
+        if daemon.lease.held.is_some_and(|held| local < held.hard) || node.server.writable() {
             return FailsafeReply::Refused("it leads".into());
         }
-        if node.vote.is_some_and(|(over, until)| local < until && asked.epoch <= over) {
+        if node.saved.vote.is_some_and(|(over, until)| local < until && asked.epoch <= over) {
             return FailsafeReply::Refused("it has voted for the next leader".into());
         }
         if !daemon.settings.failsafe_mode {
@@ -118,10 +123,10 @@ impl World {
         }
         let own = node.server.dir.as_ref().filter(|_| node.server.answers());
         let later = own.is_some_and(|dir| Some(dir.wal.timeline()) > asking);
-        if later || daemon.view.as_ref().is_some_and(|view| view.epoch() > asked.epoch) {
+        if later || daemon.store.view.as_ref().is_some_and(|view| view.epoch() > asked.epoch) {
             return FailsafeReply::Refused("there is a later leader".into());
         }
-        node.promise = Some(OwnPromise { leader: leader.clone(), until });
+        node.saved.promise = Some(OwnPromise { leader: leader.clone(), until });
         FailsafeReply::Promised
     }
 
@@ -133,23 +138,23 @@ impl World {
         let (local, planted) = (self.clock(who), self.planted);
         let node = self.node(who);
         let Some(daemon) = node.daemon.as_ref().filter(|_| heard) else { return FailsafeReply::Nothing };
-        if daemon.held.is_some_and(|held| local < held.hard) || node.server.writable() {
+        if daemon.lease.held.is_some_and(|held| local < held.hard) || node.server.writable() {
             return FailsafeReply::Refused("it leads".into());
         }
-        if daemon.view.as_ref().is_none_or(|view| view.epoch() > asked.epoch) {
+        if daemon.store.view.as_ref().is_none_or(|view| view.epoch() > asked.epoch) {
             return FailsafeReply::Refused("there is a later leader".into());
         }
-        let bound = node.promise.as_ref().filter(|own| local < own.until && own.leader != *candidate);
+        let bound = node.saved.promise.as_ref().filter(|own| local < own.until && own.leader != *candidate);
         let forgets =
             matches!(planted, Some(InjectedBug::VoteDespitePromise | InjectedBug::PromiseForgotten));
         if let Some(own) = bound.filter(|_| !forgets) {
             return FailsafeReply::Refused(format!("it lets {} go on", own.leader));
         }
-        let before = node.vote.filter(|(_, until)| local < *until);
+        let before = node.saved.vote.filter(|(_, until)| local < *until);
         let vote = (asked.epoch, local + asked.span);
-        node.vote = Some(before.map_or(vote, |(over, until)| (over.max(vote.0), until.max(vote.1))));
+        node.saved.vote = Some(before.map_or(vote, |(over, until)| (over.max(vote.0), until.max(vote.1))));
         if planted == Some(InjectedBug::VoteForgotten) {
-            node.vote = None;
+            node.saved.vote = None;
         }
         FailsafeReply::Promised
     }
@@ -164,16 +169,16 @@ impl World {
         until: Moment,
     ) {
         let local = self.clock(name);
-        let Some(held) = self.daemon(name).held.filter(|held| held.epoch == epoch && local < held.soft)
+        let Some(held) = self.daemon(name).lease.held.filter(|held| held.epoch == epoch && local < held.soft)
         else {
             return;
         };
         let granted = authority(span, sent, epoch, held.revision);
         let soft = granted.soft.min(until);
         let daemon = self.daemon(name);
-        daemon.held =
+        daemon.lease.held =
             Some(HeldLease { soft: held.soft.max(soft), hard: held.hard.max(granted.hard), ..held });
-        daemon.leave_ends = Some((epoch, soft));
+        daemon.failsafe.allowed_until = Some((epoch, soft));
         self.tell_fencer(name, sent, granted.hard);
     }
 
@@ -183,7 +188,7 @@ impl World {
         for other in self.names().iter() {
             let hears = self.nodes[other].daemon.is_some() && self.nodes[other].stopped.daemon.is_none();
             if hears && self.passes(Traffic::Rest, name, other) {
-                self.node(other).promise.take_if(|promise| promise.leader == *name);
+                self.node(other).saved.promise.take_if(|promise| promise.leader == *name);
             }
         }
     }
@@ -191,10 +196,12 @@ impl World {
     /// Returns until when a leader without a leader key may continue, if no other member has the
     /// key.
     pub(super) fn leave_ends(&mut self, name: &NodeName) -> Moment {
-        let vacant = self.store.leader.is_none();
+        let vacant = self.store.records.leader.is_none();
         let daemon = self.daemon(name);
-        let ends =
-            daemon.leave_ends.filter(|(epoch, _)| vacant && daemon.held.is_some_and(|h| h.epoch == *epoch));
+        let ends = daemon
+            .failsafe
+            .allowed_until
+            .filter(|(epoch, _)| vacant && daemon.lease.held.is_some_and(|h| h.epoch == *epoch));
         ends.map_or(Moment::default(), |(_, soft)| soft)
     }
 
@@ -206,37 +213,38 @@ impl World {
             return;
         }
         let daemon = self.daemon(name);
-        let leads = daemon.leads(now) && daemon.reachable && daemon.settings.failsafe_mode == on;
-        let epoch = daemon.held.map(|held| held.epoch);
-        let ours = self.store.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch);
-        if !leads || !ours || !self.connected(name) || (!on && self.store.failsafe.is_none()) {
+        let leads = daemon.leads(now) && daemon.store.reachable && daemon.settings.failsafe_mode == on;
+        let epoch = daemon.lease.held.map(|held| held.epoch);
+        let ours = self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == epoch);
+        if !leads || !ours || !self.connected(name) || (!on && self.store.records.failsafe.is_none()) {
             return;
         }
-        let members = || self.store.members.iter().filter(|_| on);
+        let members = || self.store.records.members.iter().filter(|_| on);
         let wanted: BTreeMap<NodeName, String> = members()
             .filter_map(|(name, (member, _))| Some((name.clone(), member.api_url.clone()?)))
             .collect();
         let able = members().filter(|(other, (member, _))| *other == name || !forbids_leading(&member.tags));
         // Nodes that forget their promises run Patroni.
-        let majority = members().all(|(other, _)| self.nodes.get(other).is_none_or(|node| !node.forgetful));
+        let majority =
+            members().all(|(other, _)| self.nodes.get(other).is_none_or(|node| !node.config.forgetful));
         let voters: BTreeSet<NodeName> = able.filter(|_| majority).map(|(other, _)| other.clone()).collect();
-        if self.store.failsafe.as_ref() != Some(&wanted) || self.store.voters != voters {
-            (self.store.failsafe, self.store.voters) = (Some(wanted), voters);
+        if self.store.records.failsafe.as_ref() != Some(&wanted) || self.store.records.voters != voters {
+            (self.store.records.failsafe, self.store.records.voters) = (Some(wanted), voters);
             let revision = self.store.commit();
-            self.store.failsafe_at = revision;
+            self.store.records.failsafe_at = revision;
             let written = FailsafeVoters::of(&self.store.view());
-            self.daemon(name).written = written.map(|voters| (revision, voters));
+            self.daemon(name).failsafe.written = written.map(|voters| (revision, voters));
         }
     }
 
     /// An operator names a leader that is not in the record. First checks that no member of the
     /// record still takes writes without the store (docs/src/concepts/failsafe.md).
     pub(super) fn makes_sure(&self, named: &str) -> Result<(), String> {
-        let record = self.store.failsafe.iter().flat_map(BTreeMap::keys);
+        let record = self.store.records.failsafe.iter().flat_map(BTreeMap::keys);
         let unaware = |name: &&NodeName| {
             self.nodes.get(name).is_some_and(|node| node.server.writable()) && !self.connected(name)
         };
-        let asked = self.store.voters.is_empty() && record.clone().any(|name| name.as_str() == named);
+        let asked = self.store.records.voters.is_empty() && record.clone().any(|name| name.as_str() == named);
         match record.clone().find(unaware) {
             Some(writer) if !asked => Err(format!("a person sees that {writer} still takes writes")),
             _ => Ok(()),

@@ -27,32 +27,34 @@ impl World {
             ["wipe-store"] => self.wipe_store(),
             ["delete-leader-key"] => {
                 self.excuse(self.store.longest());
-                self.store.leader = None;
+                self.store.records.leader = None;
                 self.store.commit();
             }
             ["overwrite-leader-key", name] => return Some(self.overwrite(name)),
             ["store", "leader-dies"] => self.store_leader_dies(),
-            ["store", "full"] => self.store.full = true,
-            ["store", "has-space"] => self.store.full = false,
+            ["store", "full"] => self.store.faults.full = true,
+            ["store", "has-space"] => self.store.faults.full = false,
             ["store", "jumps", span] => match duration(span) {
                 Ok(span) => self.store_jumps(span),
                 Err(why) => return Some(Err(why)),
             },
-            ["store", "late", millis] => self.store.slow = millis.parse().unwrap_or(0),
+            ["store", "late", millis] => self.store.faults.slow = millis.parse().unwrap_or(0),
             ["store", "watches-lag", span] => self.watches_lag(duration(span).unwrap_or_default()),
-            ["store-clock", thousandths] => self.store.fast = thousandths.parse().unwrap_or(0),
-            ["store", "mutes-write"] => self.store.mutes_write = true,
+            ["store-clock", thousandths] => self.store.faults.fast = thousandths.parse().unwrap_or(0),
+            ["store", "mutes-write"] => self.store.faults.mutes_write = true,
             ["store", "saved"] => self.store.save(),
             ["store", "restored"] => {
-                let claimed = self.store.claimed.1;
+                let claimed = self.store.records.claimed.1;
                 if self.store.restore(self.now + self.store.settings.ttl) {
                     self.hit("F74");
-                    self.law.forgot = self.law.forgot.max(Some(claimed));
-                    self.law.restored = true;
+                    self.checks.commits.forgot = self.checks.commits.forgot.max(Some(claimed));
+                    self.checks.commits.restored = true;
                     self.excuse(self.store.longest());
                 }
             }
-            ["deafen", from, to] => drop(self.deaf.insert(((*from).to_owned(), (*to).to_owned()))),
+            ["deafen", from, to] => {
+                drop(self.network.one_way_cuts.insert(((*from).to_owned(), (*to).to_owned())))
+            }
             ["cut-wal", one, other] => return Some(self.cut_kind(Traffic::Wal, one, other)),
             ["cut-rest", one, other] => return Some(self.cut_kind(Traffic::Rest, one, other)),
             _ => return None,
@@ -63,14 +65,14 @@ impl World {
     fn overwrite(&mut self, name: &str) -> CommandResult {
         let (name, revision) = (known(self, name)?, self.store.commit());
         self.excuse(self.store.longest());
-        self.store.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
+        self.store.records.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
         Ok(())
     }
 
     fn cut_kind(&mut self, kind: Traffic, one: &str, other: &str) -> CommandResult {
         let (one, other) = (known(self, one)?, known(self, other)?);
         let (first, second) = if one < other { (one, other) } else { (other, one) };
-        self.kinds.insert((kind, first, second));
+        self.network.traffic_cuts.insert((kind, first, second));
         Ok(())
     }
 
@@ -100,21 +102,22 @@ impl World {
                 Ok(fast) => self.node(name).clock.slew(now, fast),
                 Err(_) => return Some(Err("by how many millionths?".into())),
             },
-            ("wall", [seconds]) => self.node(name).wall_ahead = seconds.parse().unwrap_or(0),
-            ("loses", [hundredths]) => self.node(name).poor_line = hundredths.parse().unwrap_or(0),
-            ("mishear" | "hear", []) => self.node(name).mishears = verb == "mishear",
-            ("far", [span]) => self.node(name).far = duration(span).unwrap_or_default(),
-            ("fill" | "make-room", []) => self.node(name).server.full = verb == "fill",
-            ("pause-replay", []) => self.node(name).server.replay_paused = true,
+            ("wall", [seconds]) => self.node(name).faults.wall_ahead = seconds.parse().unwrap_or(0),
+            ("loses", [hundredths]) => self.node(name).faults.lost_percent = hundredths.parse().unwrap_or(0),
+            ("mishear" | "hear", []) => self.node(name).faults.mishears = verb == "mishear",
+            ("far", [span]) => self.node(name).faults.wal_delay = duration(span).unwrap_or_default(),
+            ("fill" | "make-room", []) => self.node(name).server.disk.full = verb == "fill",
+            ("pause-replay", []) => self.node(name).server.standby.replay_paused = true,
             ("resume-replay", []) => {
-                (self.node(name).server.replay_paused, self.node(name).server.unreplayed) = (false, 0);
+                (self.node(name).server.standby.replay_paused, self.node(name).server.standby.unreplayed) =
+                    (false, 0);
             }
-            ("behind", [bytes]) => self.node(name).server.unreplayed = position(bytes).unwrap_or(0),
+            ("behind", [bytes]) => self.node(name).server.standby.unreplayed = position(bytes).unwrap_or(0),
             ("set-names", names) => {
                 let text = names.join(" ");
                 let server = &mut self.node(name).server;
                 if server.writable() {
-                    (server.names, server.by_hand) =
+                    (server.commits.names, server.commits.names_by_hand) =
                         (super::standby_names::SimStandbyNames::new(text), Some(now));
                     self.hit("F132");
                 }
@@ -122,19 +125,19 @@ impl World {
             ("stranger", [who]) => {
                 let who = (*who).to_owned();
                 if self.nodes[name].server.writable() {
-                    self.node(name).server.stranger = Some(who);
+                    self.node(name).server.faults.foreign_sender = Some(who);
                 }
             }
             ("revoke", []) => self.revoke(name),
             ("forget-member", []) => {
-                if self.store.members.remove(name).is_some() {
+                if self.store.records.members.remove(name).is_some() {
                     self.store.commit();
                     self.hit("F151");
                 }
             }
             ("crash-on-start", [times]) => {
                 let times = times.parse().unwrap_or(1);
-                let fails = &mut self.node(name).fails;
+                let fails = &mut self.node(name).faults.failing_jobs;
                 for job in ["start", "restart-in-place"] {
                     fails.extend(std::iter::repeat_n(job.to_owned(), times));
                 }
@@ -176,7 +179,7 @@ impl World {
             }
             ("kill-fencer", how) => {
                 let node = self.node(name);
-                (node.fencer, node.unfenceable) = (None, *how == ["for-good"]);
+                (node.fencer, node.faults.unfenceable) = (None, *how == ["for-good"]);
             }
             _ => return false,
         }
@@ -191,9 +194,9 @@ impl World {
         node.stopped.lease = None;
         node.stopped.main_loop = None;
         if let (Some(_), Some(daemon)) = (was, &mut node.daemon) {
-            daemon.wake = now;
+            daemon.cycle.wake = now;
         }
-        node.unfenceable = false;
+        node.faults.unfenceable = false;
         let lost = node.fencer.as_ref().is_none_or(|fencer| fencer.stopped.is_some());
         if lost && node.daemon.is_some() {
             self.new_fencer(name);
@@ -219,12 +222,12 @@ impl World {
         let node = self.node(name);
         let Some((since, _, clock_too)) = node.stopped.host.take() else { return };
         let slept = now.since(since);
-        let held = node.daemon.as_ref().and_then(|daemon| daemon.held);
+        let held = node.daemon.as_ref().and_then(|daemon| daemon.lease.held);
         let led = held.is_some();
         if clock_too {
             let node = self.node(name);
-            if node.server.writable() && node.server.outlived.is_none() {
-                node.server.outlived = node.server.epoch;
+            if node.server.writable() && node.server.writes.outlived.is_none() {
+                node.server.writes.outlived = node.server.writes.epoch;
             }
             node.clock.ahead -= i64::try_from(slept.as_nanos()).unwrap_or(0);
             if let Some(fires) = node.fencer.as_mut().and_then(|fencer| fencer.fires.as_mut()) {
@@ -244,11 +247,11 @@ impl World {
 
     /// Sets the delay of watch events. If it becomes shorter, delayed events arrive at once.
     pub(super) fn watches_lag(&mut self, span: Duration) {
-        let (late, now) = (span < self.store.watch_delay, self.now);
-        self.store.watch_delay = span;
+        let (late, now) = (span < self.store.faults.watch_delay, self.now);
+        self.store.faults.watch_delay = span;
         for daemon in self.nodes.values_mut().filter_map(|node| node.daemon.as_mut()).filter(|_| late) {
-            daemon.view_due = daemon.view_due.map(|due| due.min(now + WATCH));
-            daemon.taken.clear();
+            daemon.store.view_due = daemon.store.view_due.map(|due| due.min(now + WATCH));
+            daemon.cycle.step_times.clear();
         }
     }
 
@@ -260,7 +263,7 @@ impl World {
         }
         let millis = 300 + self.chances.roll(RandomPurpose::Net, ELECTION - 300);
         self.store.up = false;
-        self.store.back = Some(self.now + Duration::from_millis(millis));
+        self.store.faults.back = Some(self.now + Duration::from_millis(millis));
         self.hit("F71");
     }
 
@@ -269,7 +272,7 @@ impl World {
         let back = |at: &mut dcs::Moment| {
             *at = dcs::Moment(at.0.saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(0)));
         };
-        self.store.sessions.values_mut().for_each(back);
+        self.store.leases.expiry.values_mut().for_each(back);
         self.excuse(self.store.longest());
         self.hit("F47");
     }
@@ -277,18 +280,18 @@ impl World {
     /// Revokes the session of a node and deletes its keys, by hand or because of a bug in the
     /// store.
     fn revoke(&mut self, name: &NodeName) {
-        let Some(session) = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.session) else {
+        let Some(session) = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.lease.session) else {
             return;
         };
-        if self.store.sessions.contains_key(&session) {
+        if self.store.leases.expiry.contains_key(&session) {
             // Delete them at once, even during an election in the store.
             if let Some(told) = self.store.end(session) {
                 self.say("store", &told);
             }
             self.excuse(self.store.longest());
-            self.store.revoked = Some(session);
+            self.store.leases.revoked = Some(session);
             self.hit("F77");
-            if self.store.back.is_some() || !self.store.up {
+            if self.store.faults.back.is_some() || !self.store.up {
                 self.hit("F82");
             }
         }
@@ -301,7 +304,7 @@ impl World {
             return ttl;
         }
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let span = millis * 1000 / 1000u64.saturating_add_signed(self.store.fast);
+        let span = millis * 1000 / 1000u64.saturating_add_signed(self.store.faults.fast);
         let span = if self.planted == Some(InjectedBug::LeaseEndsEarly) { span / 2 } else { span };
         Duration::from_millis(span + self.chances.roll(RandomPurpose::Clock, 500))
     }
@@ -314,28 +317,29 @@ impl World {
         }
         self.store.up = true;
         // Each session that still existed gets its full time to live again.
-        for session in self.store.sessions.keys().copied().collect::<Vec<_>>() {
+        for session in self.store.leases.expiry.keys().copied().collect::<Vec<_>>() {
             let ttl = self.store.ttl_of(session);
             let until = self.now + self.store_span(ttl);
             self.store.renew(session, until, ttl);
         }
-        self.store.back = None;
+        self.store.faults.back = None;
     }
 
     fn wipe_store(&mut self) {
         self.excuse(self.store.longest());
-        self.store.leader = None;
-        self.store.members.clear();
-        self.store.sessions.clear();
-        self.store.initialize = Initialize::Absent;
+        self.store.records.leader = None;
+        self.store.records.members.clear();
+        self.store.leases.expiry.clear();
+        self.store.records.initialize = Initialize::Absent;
         self.store.identities.clear();
-        (self.store.history, self.store.config, self.store.failover) = (None, None, None);
-        (self.store.sync, self.store.failsafe, self.store.epoch) = (None, None, None);
-        self.store.failsafe_at = dcs::Revision(0);
-        self.store.voters.clear();
-        self.law.forgot = self.law.forgot.max(Some(self.store.claimed.1));
-        self.store.claimed = Default::default();
-        self.store.status = dcs::StatusRecord::default();
+        (self.store.records.history, self.store.records.config, self.store.records.failover) =
+            (None, None, None);
+        (self.store.records.sync, self.store.records.failsafe, self.store.records.epoch) = (None, None, None);
+        self.store.records.failsafe_at = dcs::Revision(0);
+        self.store.records.voters.clear();
+        self.checks.commits.forgot = self.checks.commits.forgot.max(Some(self.store.records.claimed.1));
+        self.store.records.claimed = Default::default();
+        self.store.records.status = dcs::StatusRecord::default();
         self.store.commit();
     }
 }

@@ -106,7 +106,7 @@ impl World {
         }
         let server = &mut self.node(name).server;
         if promoting {
-            server.doomed = Some("it was killed at the hard deadline".to_owned());
+            server.faults.start_error = Some("it was killed at the hard deadline".to_owned());
         }
         if (server.writable() || promoting) && server.process != ProcessState::Gone {
             server.crash(ProcessState::Gone);
@@ -117,7 +117,7 @@ impl World {
 
     /// Starts a new fencer.
     pub(super) fn new_fencer(&mut self, name: &NodeName) {
-        let held = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.held);
+        let held = self.nodes[name].daemon.as_ref().and_then(|daemon| daemon.lease.held);
         self.node(name).fencer = Some(SimFencer::default());
         if let Some(daemon) = &mut self.node(name).daemon {
             daemon.asking.lose_fencer();
@@ -141,7 +141,7 @@ impl World {
             None => true,
             Some(fencer) => fencer.stopped.is_some_and(|since| now.since(since) >= UNGUARDED),
         };
-        if gone && !node.unfenceable {
+        if gone && !node.faults.unfenceable {
             self.new_fencer(name);
         }
     }
@@ -158,9 +158,9 @@ impl World {
         let alive = self.nodes[name].fencer.as_ref().is_some_and(|fencer| fencer.stopped.is_none());
         let daemon = self.daemon(name);
         if alive {
-            daemon.unguarded = None;
+            daemon.lease.unguarded = None;
             return None;
         }
-        Some(now.since(*daemon.unguarded.get_or_insert(now)))
+        Some(now.since(*daemon.lease.unguarded.get_or_insert(now)))
     }
 }

@@ -44,7 +44,7 @@ pub fn word(task: &Task) -> &'static str {
 impl World {
     pub(super) fn duration(&mut self, name: &NodeName, task: &Task) -> Duration {
         let node = &self.nodes[name];
-        if let Some(slow) = node.slow.get(word(task)) {
+        if let Some(slow) = node.faults.slow_jobs.get(word(task)) {
             return *slow;
         }
         if self.refuses(name, task) {
@@ -84,12 +84,12 @@ impl World {
         }
         let node = self.node(name);
         match task {
-            Task::Rewind { .. } if !node.refused => {
+            Task::Rewind { .. } if !node.faults.refused => {
                 if let Some(dir) = &mut node.server.dir {
                     dir.marker = Some(Unfinished::Rewind);
                 }
             }
-            Task::Clone { .. } => node.server.vanished = false,
+            Task::Clone { .. } => node.server.disk.vanished = false,
             Task::Initdb => {
                 let marked = SimDataDir { marker: Some(Unfinished::Bootstrap), ..empty(SystemId(0)) };
                 node.server.dir = Some(marked);
@@ -112,7 +112,7 @@ impl World {
 
     /// Applies the result of a finished job, or returns why it failed.
     pub(super) fn job_ends(&mut self, name: &NodeName, task: &Task) -> Result<(), String> {
-        let fails = &mut self.node(name).fails;
+        let fails = &mut self.node(name).faults.failing_jobs;
         if let Some(at) = fails.iter().position(|wanted| wanted == word(task)) {
             fails.remove(at);
             return Err(format!("{} failed, as the script says", word(task)));
@@ -146,7 +146,7 @@ impl World {
                 server.process = ProcessState::Gone;
             }
             Task::Checkpoint => {
-                self.node(name).server.damaged = false;
+                self.node(name).server.disk.damaged = false;
                 if let Some(dir) = &mut self.node(name).server.dir {
                     dir.checkpoint = dir.wal.end;
                     dir.to_recover = 0;
@@ -176,7 +176,7 @@ impl World {
             Task::Restart { standby, closed, .. } => match standby {
                 Some(upstream) => self.start_standby(name, upstream.clone())?,
                 None => {
-                    let held = self.daemon(name).held;
+                    let held = self.daemon(name).lease.held;
                     if let Some(held) = held
                         && !self.daemon(name).settings.pause
                     {
@@ -193,7 +193,7 @@ impl World {
         self.unless_doomed(name)?;
         let server = &mut self.node(name).server;
         server.start(true, None);
-        server.epoch = Some(epoch);
+        server.writes.epoch = Some(epoch);
         if let Some(dir) = &mut server.dir {
             dir.marker = None;
             dir.settled = true;
@@ -210,18 +210,19 @@ impl World {
             return;
         };
         let proof = self.proof(name, *epoch);
-        let fails = self.nodes[name].fails.iter().any(|wanted| wanted == word(task));
+        let fails = self.nodes[name].faults.failing_jobs.iter().any(|wanted| wanted == word(task));
         let ends = self.daemon(name).job.as_ref().map(|(_, ends)| *ends);
         let server = &mut self.node(name).server;
-        server.doomed = proof.err();
-        if let (Task::Promote { epoch, above }, Some(ends), None, false) = (task, ends, &server.doomed, fails)
+        server.faults.start_error = proof.err();
+        if let (Task::Promote { epoch, above }, Some(ends), None, false) =
+            (task, ends, &server.faults.start_error, fails)
         {
             server.promotes = Some((ends, *epoch, *above));
         }
     }
 
     fn unless_doomed(&mut self, name: &NodeName) -> Result<(), String> {
-        self.node(name).server.doomed.take().map_or(Ok(()), Err)
+        self.node(name).server.faults.start_error.take().map_or(Ok(()), Err)
     }
 
     /// Postgres completes a requested promotion even if the daemon has died.
@@ -234,10 +235,10 @@ impl World {
         }
         let local = self.clock(name);
         let server = &mut self.node(name).server;
-        if server.torn {
+        if server.disk.torn_wal {
             server.crash(ProcessState::Gone);
             server.crashed = Some(local);
-            server.doomed = Some("it panicked: invalid magic number 0000".into());
+            server.faults.start_error = Some("it panicked: invalid magic number 0000".into());
             return;
         }
         self.loss_is_bounded(name);
@@ -245,9 +246,9 @@ impl World {
         let mint = self.mints;
         let server = &mut self.node(name).server;
         server.promote(mint, above);
-        server.epoch = Some(epoch);
-        server.unreplayed = 0;
-        let next = self.store.leader.as_ref().filter(|leader| leader.epoch > epoch);
+        server.writes.epoch = Some(epoch);
+        server.standby.unreplayed = 0;
+        let next = self.store.records.leader.as_ref().filter(|leader| leader.epoch > epoch);
         if let Some(next) = next.filter(|_| !self.excused() && !self.nodes[name].is_unfenced()) {
             self.broken(format!("{name} takes writes after {} took the lease", next.name));
         }
@@ -275,8 +276,12 @@ impl World {
         if self.unguarded(name).is_some() && self.planted != Some(InjectedBug::NoFencer) {
             return Err("there is no fencer".into());
         }
-        let ours =
-            self.store.leader.as_ref().is_some_and(|leader| leader.name == *name && leader.epoch == epoch);
+        let ours = self
+            .store
+            .records
+            .leader
+            .as_ref()
+            .is_some_and(|leader| leader.name == *name && leader.epoch == epoch);
         if !connected || !ours {
             return Err("the lease cannot be proven".into());
         }
@@ -301,7 +306,7 @@ impl World {
         server.start(false, upstream);
         self.standby_list(name);
         let server = &mut self.node(name).server;
-        server.hung = server.torn.then_some(now);
+        server.faults.hung = server.disk.torn_wal.then_some(now);
         Ok(())
     }
 
@@ -315,9 +320,9 @@ impl World {
             self.pump_all();
             let server = &mut self.node(name).server;
             server.process = ProcessState::Gone;
-            server.streaming = false;
-            server.hung = None;
-            server.suspended = false;
+            server.standby.streaming = false;
+            server.faults.hung = None;
+            server.faults.suspended = false;
             if let Some(dir) = &mut server.dir {
                 dir.to_recover = 0;
             }
@@ -352,7 +357,7 @@ impl World {
     /// Creates a copy with the node's first method: its backup if there is one, unless `plain`
     /// requires the server itself.
     fn copy_from(&mut self, name: &NodeName, from: &NodeName, plain: bool) -> Result<(), String> {
-        match self.nodes[name].backup.is_some() && !plain {
+        match self.nodes[name].config.backup.is_some() && !plain {
             true => self.restore(name),
             false => self.clone_from(name, from),
         }

@@ -57,11 +57,11 @@ impl World {
         self.keep_fencer(name);
         let now = self.now;
         let daemon = self.daemon(name);
-        if daemon.flight.is_none() && daemon.renew_due <= now {
+        if daemon.lease.in_flight.is_none() && daemon.lease.renew_due <= now {
             self.send(name);
         }
         self.arrive(name);
-        if let Some(flight) = self.daemon(name).flight.take_if(|flight| flight.returns <= now) {
+        if let Some(flight) = self.daemon(name).lease.in_flight.take_if(|flight| flight.returns <= now) {
             woken |= self.credit(name, &flight);
         }
         woken
@@ -73,16 +73,17 @@ impl World {
         let ttl = daemon.settings.ttl;
         let pace = (ttl / 10).max(Duration::from_millis(200));
         // A leader renews less often if its last renewal was answered.
-        let calm = daemon.held.is_some() && daemon.reachable;
-        daemon.renew_due = now + if calm { pace * 2 } else { pace };
+        let calm = daemon.lease.held.is_some() && daemon.store.reachable;
+        daemon.lease.renew_due = now + if calm { pace * 2 } else { pace };
         // If the main loop hangs, the lease must expire.
-        if now.since(self.daemon(name).last_cycle) > ttl && self.planted != Some(InjectedBug::LoopUnwatched) {
+        if now.since(self.daemon(name).cycle.last) > ttl && self.planted != Some(InjectedBug::LoopUnwatched) {
             return;
         }
         let daemon = self.daemon(name);
-        let over = daemon.held.filter(|held| held.soft <= local && daemon.given_up != Some(held.epoch));
+        let over =
+            daemon.lease.held.filter(|held| held.soft <= local && daemon.lease.given_up != Some(held.epoch));
         if let Some(held) = over {
-            daemon.given_up = Some(held.epoch);
+            daemon.lease.given_up = Some(held.epoch);
             // The lease was not renewed in time. If only the answers are lost, further renewals
             // would block all other members (F57).
             if self.planted != Some(InjectedBug::RenewsForEver) {
@@ -104,16 +105,16 @@ impl World {
             lost: !whole,
         };
         if !whole {
-            self.daemon(name).renew_due = now + ROUND;
+            self.daemon(name).lease.renew_due = now + ROUND;
         }
         if !heard && !self.chances.are_there() {
             // Without randomness nothing takes time, not even a timeout.
             let mut flight = flight;
             flight.returns = now;
-            self.daemon(name).flight = Some(flight);
+            self.daemon(name).lease.in_flight = Some(flight);
             return;
         }
-        self.daemon(name).flight = Some(flight);
+        self.daemon(name).lease.in_flight = Some(flight);
     }
 
     /// Handles a renewal in the store: extends the session and checks if the leader key still
@@ -121,35 +122,35 @@ impl World {
     fn arrive(&mut self, name: &NodeName) {
         let now = self.now;
         let daemon = self.daemon(name);
-        let Some(flight) = &mut daemon.flight else { return };
+        let Some(flight) = &mut daemon.lease.in_flight else { return };
         if flight.arrives.take_if(|at| *at <= now).is_none() {
             return;
         }
-        let (ttl, session) = (daemon.settings.ttl, daemon.session);
-        let held = daemon.held;
+        let (ttl, session) = (daemon.settings.ttl, daemon.lease.session);
+        let held = daemon.lease.held;
         let until = now + self.store_span(ttl);
-        let pretended = session.filter(|_| self.store.revoked == session && self.chances.are_there());
+        let pretended = session.filter(|_| self.store.leases.revoked == session && self.chances.are_there());
         if pretended.is_some() {
-            self.store.revoked = None;
+            self.store.leases.revoked = None;
             self.hit("F81");
         }
-        let session = match session.filter(|session| self.store.sessions.contains_key(session)) {
+        let session = match session.filter(|session| self.store.leases.expiry.contains_key(session)) {
             _ if pretended.is_some() => pretended,
             Some(session) => {
                 self.store.renew(session, until, ttl);
                 Some(session)
             }
-            None if self.store.full => None,
+            None if self.store.faults.full => None,
             None => Some(self.store.open(until, ttl)),
         };
         let ours = held.is_none_or(|held| {
-            let leader = self.store.leader.as_ref();
+            let leader = self.store.records.leader.as_ref();
             leader.is_some_and(|leader| leader.epoch == held.epoch && Some(leader.lease) == session)
         });
-        if !ours && session == self.daemon(name).session {
+        if !ours && session == self.daemon(name).lease.session {
             self.hit("F78");
         }
-        if let Some(flight) = &mut self.daemon(name).flight {
+        if let Some(flight) = &mut self.daemon(name).lease.in_flight {
             flight.reply = Some(RenewalReply { session, ours });
         }
     }
@@ -162,23 +163,24 @@ impl World {
         let ttl = daemon.settings.ttl;
         let Some(reply) = flight.reply.as_ref().filter(|_| !flight.lost) else {
             if forever {
-                daemon.held = daemon.held.map(|held| authority(ttl, local, held.epoch, held.revision));
+                daemon.lease.held =
+                    daemon.lease.held.map(|held| authority(ttl, local, held.epoch, held.revision));
             }
-            daemon.renew_due = daemon.renew_due.max(now);
-            return std::mem::replace(&mut daemon.reachable, false);
+            daemon.lease.renew_due = daemon.lease.renew_due.max(now);
+            return std::mem::replace(&mut daemon.store.reachable, false);
         };
-        let back = !daemon.reachable && daemon.view.is_some();
-        let mut woken = !daemon.reachable;
-        if daemon.session != reply.session || !daemon.reachable {
-            daemon.view_due = Some(now + WATCH);
+        let back = !daemon.store.reachable && daemon.store.view.is_some();
+        let mut woken = !daemon.store.reachable;
+        if daemon.lease.session != reply.session || !daemon.store.reachable {
+            daemon.store.view_due = Some(now + WATCH);
         }
-        if daemon.session != reply.session {
-            daemon.published = None;
+        if daemon.lease.session != reply.session {
+            daemon.store.published = None;
         }
-        daemon.session = reply.session;
-        daemon.reachable = true;
-        daemon.seen = local;
-        let held = daemon.held;
+        daemon.lease.session = reply.session;
+        daemon.store.reachable = true;
+        daemon.store.seen = local;
+        let held = daemon.lease.held;
         if back {
             // After an interruption, a watch starts with a complete view at a new revision.
             self.hit("F75");
@@ -188,7 +190,7 @@ impl World {
         if reply.ours || forever {
             let granted = authority(ttl, flight.sent, held.epoch, held.revision);
             let hard = held.hard.max(granted.hard);
-            daemon.held = Some(HeldLease { soft: held.soft.max(granted.soft), hard, ..held });
+            daemon.lease.held = Some(HeldLease { soft: held.soft.max(granted.soft), hard, ..held });
             self.tell_fencer(name, flight.sent, hard);
         } else if held.soft > local {
             let until = self.leave_ends(name);
@@ -203,14 +205,14 @@ impl World {
     fn forget_session(&mut self, name: &NodeName, until: Moment) {
         let (now, local) = (self.now, self.clock(name));
         // Without lost answers the session is kept: a new one would differ only in its number.
-        let kept = !self.chances.are_there() && self.deaf.is_empty();
+        let kept = !self.chances.are_there() && self.network.one_way_cuts.is_empty();
         let daemon = self.daemon(name);
-        if let Some(held) = &mut daemon.held {
+        if let Some(held) = &mut daemon.lease.held {
             held.soft = held.soft.min(local.max(until));
         }
-        if !kept && daemon.session.take().is_some() {
-            daemon.renew_due = now;
-            daemon.published = None;
+        if !kept && daemon.lease.session.take().is_some() {
+            daemon.lease.renew_due = now;
+            daemon.store.published = None;
         }
     }
 
@@ -220,7 +222,7 @@ impl World {
             return;
         }
         let local = self.clock(name);
-        let Some(held) = &mut self.daemon(name).held else { return };
+        let Some(held) = &mut self.daemon(name).lease.held else { return };
         let most = authority(ttl, local, held.epoch, held.revision);
         if most.hard < held.hard {
             (held.soft, held.hard) = (held.soft.min(most.soft), most.hard);
@@ -235,19 +237,19 @@ impl World {
         let writable = self.nodes[name].server.writable();
         let daemon = self.daemon(name);
         let (paused, ttl) = (daemon.settings.pause, daemon.settings.ttl);
-        let end = match daemon.held {
+        let end = match daemon.lease.held {
             Some(held) => held.hard,
             // A server without a lease must get one within `ttl`, or it is stopped.
-            None if writable && !paused => *daemon.unleased_since.get_or_insert(local) + ttl,
+            None if writable && !paused => *daemon.lease.unleased_since.get_or_insert(local) + ttl,
             None => {
-                daemon.unleased_since = None;
+                daemon.lease.unleased_since = None;
                 return false;
             }
         };
         if end > local {
             return false;
         }
-        (daemon.held, daemon.unleased_since) = (None, None);
+        (daemon.lease.held, daemon.lease.unleased_since) = (None, None);
         if !paused && !spared {
             self.kill_instance(name, "the daemon");
         }
@@ -256,15 +258,17 @@ impl World {
 
     /// Publishes the member record and, on the leader, the status.
     pub(super) fn publish(&mut self, name: &NodeName) {
-        let (connected, local) = (self.connected(name) && !self.store.full, self.clock(name));
+        let (connected, local) = (self.connected(name) && !self.store.faults.full, self.clock(name));
         let daemon = self.daemon(name);
-        let Some(session) = daemon.session.filter(|_| connected && daemon.reachable) else { return };
-        if !self.store.sessions.contains_key(&session) {
+        let Some(session) = daemon.lease.session.filter(|_| connected && daemon.store.reachable) else {
+            return;
+        };
+        if !self.store.leases.expiry.contains_key(&session) {
             return;
         }
         let node = &self.nodes[name];
-        let published = node.daemon.as_ref().and_then(|daemon| daemon.published.as_ref());
-        let there = self.store.members.get(name).map(|(told, _)| told);
+        let published = node.daemon.as_ref().and_then(|daemon| daemon.store.published.as_ref());
+        let there = self.store.records.members.get(name).map(|(told, _)| told);
         let worth = published.is_none_or(|before| {
             !node.is_as_published(before) || there.is_none_or(|told| !told.equal_for_other_members(before))
         });
@@ -273,8 +277,8 @@ impl World {
         self.publish_record(name);
         if worth {
             let member = self.nodes[name].member();
-            self.daemon(name).published = Some(member.clone());
-            self.store.members.insert(name.clone(), (member, session));
+            self.daemon(name).store.published = Some(member.clone());
+            self.store.records.members.insert(name.clone(), (member, session));
             self.store.commit();
         }
         let node = &self.nodes[name];
@@ -284,13 +288,15 @@ impl World {
         if told && self.publish_slots(name) {
             self.store.commit();
         }
-        if told && self.store.status.optime != optime {
+        if told && self.store.records.status.optime != optime {
             let now = self.now;
             let daemon = self.daemon(name);
             // If clients write all the time, publish the position only as often as a renewal.
-            if daemon.told_position.is_none_or(|told| now.since(told) >= daemon.settings.ttl / 10) || worth {
-                daemon.told_position = Some(now);
-                self.store.status.optime = optime;
+            if daemon.store.position_published.is_none_or(|told| now.since(told) >= daemon.settings.ttl / 10)
+                || worth
+            {
+                daemon.store.position_published = Some(now);
+                self.store.records.status.optime = optime;
                 self.store.commit();
             }
         }

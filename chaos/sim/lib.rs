@@ -85,48 +85,76 @@ pub struct World {
     pub now: Moment,
     pub store: SimStore,
     pub nodes: SimHosts,
+    /// The links that are cut.
+    pub network: SimNetwork,
+    pub planted: Option<InjectedBug>,
+    /// What the checks remember between events.
+    pub checks: CheckState,
+    /// True if all nodes have `matriarch.remote_fencing`. Scripts switch it on.
+    remote_fencing: bool,
+    /// What the simulation has found so far.
+    pub outcome: SimOutcome,
+    /// Time of the clients' next write.
+    clients_due: Option<Moment>,
+    /// The text of what happened.
+    pub transcript: SimTranscript,
+    roster: Arc<[NodeName]>,
+    mints: u64,
+    requests: u64,
+    pub(crate) chances: RandomSequences,
+}
+
+/// The links that are cut.
+#[derive(Debug, Default)]
+pub struct SimNetwork {
     /// Links that are cut in both directions. The store has the name "store".
     pub cuts: BTreeSet<(String, String)>,
     /// Links that are cut in one direction.
-    pub deaf: BTreeSet<(String, String)>,
+    pub one_way_cuts: BTreeSet<(String, String)>,
     /// Links between two nodes that are cut for one kind of traffic.
-    pub kinds: BTreeSet<(Traffic, NodeName, NodeName)>,
-    pub planted: Option<InjectedBug>,
+    pub traffic_cuts: BTreeSet<(Traffic, NodeName, NodeName)>,
+}
+
+/// What the checks remember between events.
+#[derive(Debug, Default)]
+pub struct CheckState {
     /// Commits that were acknowledged to clients and must not be lost.
-    pub law: commit_checks::AcknowledgedCommits,
+    pub commits: commit_checks::AcknowledgedCommits,
     /// Leaders that were replaced before their lease ended.
     replaced: silent_leader::ReplacedLeaders,
-    /// True if all nodes have `matriarch.remote_fencing`. Scripts switch it on.
-    remote_fencing: bool,
+    /// Set if the script says that this cluster cannot recover without an operator.
+    pub stays: Option<String>,
+    both_since: Option<Moment>,
+}
+
+/// What the simulation has found so far.
+#[derive(Debug, Default)]
+pub struct SimOutcome {
     /// Rows of the fault catalogue that this simulation has covered.
-    pub marks: BTreeSet<&'static str>,
-    /// Time of the clients' next write.
-    clients_due: Option<Moment>,
-    /// The transcript.
-    pub log: Vec<String>,
-    /// Names of the reasons in the transcript.
-    pub shown: BTreeSet<String>,
-    kinds_shown: Vec<Discriminant<Reason>>,
+    pub covered: BTreeSet<&'static str>,
     /// Rules that were broken.
     pub violations: Vec<String>,
     /// A hash of all events.
     pub digest: u64,
     /// Number of events so far.
     pub events: u64,
+}
+
+/// The text of what happened.
+#[derive(Debug, Default)]
+pub struct SimTranscript {
+    /// The transcript.
+    pub lines: Vec<String>,
+    /// Names of the reasons in the transcript.
+    pub reasons: BTreeSet<String>,
+    reason_kinds: Vec<Discriminant<Reason>>,
     /// True if no transcript is kept.
     pub mute: bool,
     /// True while the cluster is being set up. Nothing is written to the transcript then.
     pub quiet: bool,
-    /// Set if the script says that this cluster cannot recover without an operator.
-    pub stays: Option<String>,
-    roster: Arc<[NodeName]>,
-    mints: u64,
     /// Value of `mints` when the transcript began.
     mints_then: u64,
-    requests: u64,
-    pub(crate) chances: RandomSequences,
     told: u64,
-    both_since: Option<Moment>,
 }
 
 impl World {
@@ -134,7 +162,7 @@ impl World {
         Self {
             now: clock::DAWN,
             store: SimStore::new(),
-            digest: 0xCBF2_9CE4_8422_2325,
+            outcome: SimOutcome { digest: 0xCBF2_9CE4_8422_2325, ..SimOutcome::default() },
             chances: RandomSequences::new(seed),
             ..Self::default()
         }
@@ -146,8 +174,8 @@ impl World {
 
     /// Marks this row of the fault catalogue as covered.
     pub(crate) fn hit(&mut self, row: &'static str) {
-        if !self.quiet {
-            self.marks.insert(row);
+        if !self.transcript.quiet {
+            self.outcome.covered.insert(row);
         }
     }
 
@@ -181,30 +209,33 @@ impl World {
     }
 
     pub(crate) fn say(&mut self, who: &str, what: &str) {
-        if self.quiet || self.mute {
+        if self.transcript.quiet || self.transcript.mute {
             return;
         }
-        let since = self.now.0.saturating_sub(self.told) / 100_000_000;
-        self.log.push(format!("{:>6} {who:<6} {what}", format!("{}.{}", since / 10, since % 10)));
+        let since = self.now.0.saturating_sub(self.transcript.told) / 100_000_000;
+        self.transcript
+            .lines
+            .push(format!("{:>6} {who:<6} {what}", format!("{}.{}", since / 10, since % 10)));
     }
 
     /// Adds a word to the hash (FNV-1a over words).
     pub(crate) fn digest(&mut self, word: u64) {
-        self.digest = (self.digest ^ word).wrapping_mul(0x0000_0100_0000_01B3).rotate_left(23);
+        self.outcome.digest =
+            (self.outcome.digest ^ word).wrapping_mul(0x0000_0100_0000_01B3).rotate_left(23);
     }
 
     pub(crate) fn broken(&mut self, what: String) {
-        if !self.violations.contains(&what) {
+        if !self.outcome.violations.contains(&what) {
             self.say("BROKEN", &what);
-            self.violations.push(what);
+            self.outcome.violations.push(what);
         }
     }
 
     /// Starts the transcript; its times count from here.
     pub(crate) fn begin_transcript(&mut self) {
-        self.quiet = false;
-        self.told = self.now.0;
-        self.mints_then = self.mints;
+        self.transcript.quiet = false;
+        self.transcript.told = self.now.0;
+        self.transcript.mints_then = self.mints;
         self.clients_due = self.chances.are_there().then_some(self.now);
     }
 
@@ -214,7 +245,7 @@ impl World {
         self.settle();
         while let Some(at) = self.next_event().filter(|at| *at <= end) {
             self.now = self.now.max(at);
-            self.events += 1;
+            self.outcome.events += 1;
             self.event();
         }
         self.now = end;
@@ -223,16 +254,16 @@ impl World {
     }
 
     fn next_event(&self) -> Option<Moment> {
-        let sessions = self.store.sessions.values().copied().filter(|_| self.store.up);
-        let delayed = self.store.delayed.as_ref().map(|(due, ..)| *due);
-        let others = [self.clients_due, self.store.back, delayed].into_iter().flatten();
+        let sessions = self.store.leases.expiry.values().copied().filter(|_| self.store.up);
+        let delayed = self.store.faults.delayed.as_ref().map(|(due, ..)| *due);
+        let others = [self.clients_due, self.store.faults.back, delayed].into_iter().flatten();
         self.nodes.next().into_iter().chain(sessions).chain(others).min()
     }
 
     /// Handles everything that is due now.
     fn event(&mut self) {
         self.overlook_lists();
-        if self.store.back.take_if(|at| *at <= self.now).is_some() {
+        if self.store.faults.back.take_if(|at| *at <= self.now).is_some() {
             self.store_returns();
         }
         self.delayed_write();
@@ -264,13 +295,13 @@ impl World {
         let revision = self.store.revision;
         for name in self.names().iter() {
             let late = self.nodes[name].daemon.as_ref().is_some_and(|daemon| {
-                daemon.reachable
-                    && daemon.view_due.is_none()
-                    && daemon.view.as_ref().is_none_or(|view| view.revision.0 < revision)
+                daemon.store.reachable
+                    && daemon.store.view_due.is_none()
+                    && daemon.store.view.as_ref().is_none_or(|view| view.revision.0 < revision)
             });
             if late && self.connected(name) {
-                let due = self.now + WATCH + self.jitter(20) + self.store.watch_delay;
-                self.daemon(name).view_due = Some(due);
+                let due = self.now + WATCH + self.jitter(20) + self.store.faults.watch_delay;
+                self.daemon(name).store.view_due = Some(due);
             }
         }
         self.check();
@@ -297,8 +328,8 @@ impl World {
             self.daemon(name).ended = Some(JobOutcome { task: job.task, at, failure, kept: None });
             woken = true;
         }
-        if woken || self.daemon(name).wake <= now {
-            self.daemon(name).last_cycle = now;
+        if woken || self.daemon(name).cycle.wake <= now {
+            self.daemon(name).cycle.last = now;
             self.cycle(name);
             if self.nodes[name].daemon.is_some() {
                 self.publish(name);
@@ -309,7 +340,7 @@ impl World {
     fn arrivals(&mut self, name: &NodeName) -> bool {
         let (now, local, connected) = (self.now, self.clock(name), self.connected(name));
         let mut woken = self.daemon(name).asking.arrive(now);
-        if self.daemon(name).view_due.take_if(|due| *due <= now).is_some() && connected {
+        if self.daemon(name).store.view_due.take_if(|due| *due <= now).is_some() && connected {
             let (view, settings) = (self.store.view(), self.store.settings.clone());
             if self.daemon(name).settings.pause && !settings.pause {
                 // After a pause, two servers may take writes until one has stopped.
@@ -320,16 +351,17 @@ impl World {
                 self.bound(name, settings.ttl);
             }
             if settings.ttl != before {
-                self.daemon(name).renew_due = now;
+                self.daemon(name).lease.renew_due = now;
             }
             let daemon = self.daemon(name);
-            daemon.view = Some(view);
+            daemon.store.view = Some(view);
             daemon.settings = settings;
-            daemon.seen = local;
+            daemon.store.seen = local;
             woken = true;
         }
         let due: Vec<NodeName> = self
             .daemon(name)
+            .members
             .answers_due
             .extract_if(.., |(due, _)| *due <= now)
             .map(|(_, who)| who)
@@ -342,15 +374,16 @@ impl World {
             let answer =
                 if heard { PeerReply::Answered(local, other.answer(theirs)) } else { PeerReply::Nothing };
             let daemon = self.daemon(name);
-            let asked = daemon.peers.get(&who).map_or(local, |peer| peer.asked);
-            Arc::make_mut(&mut daemon.peers).insert(who, Peer { asked, answer });
+            let asked = daemon.members.peers.get(&who).map_or(local, |peer| peer.asked);
+            Arc::make_mut(&mut daemon.members.peers).insert(who, Peer { asked, answer });
             woken = true;
         }
-        if let Some((_, who, epoch)) = self.daemon(name).history_due.take_if(|(due, ..)| *due <= now) {
+        if let Some((_, who, epoch)) = self.daemon(name).members.history_due.take_if(|(due, ..)| *due <= now)
+        {
             let read =
                 self.passes(Traffic::Wal, name, &who).then(|| self.nodes[&who].lineage(epoch)).flatten();
             if read.is_some() {
-                self.daemon(name).history = read;
+                self.daemon(name).members.history = read;
             }
             woken = true;
         }

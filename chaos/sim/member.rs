@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use api::peer::PeerAnswer;
+use api::peer::{PeerAnswer, PeerEpochs, PeerLimits};
 use coordinator::LeaderSilence;
-use dcs::{Epoch, Lsn, Member, Moment};
+use dcs::{Epoch, Lsn, Member, MemberWal, Moment};
 
 use super::node::{SimDaemon, SimNode, conn_url};
 
 impl SimNode {
     fn role(&self) -> &'static str {
-        let standby = |daemon: &SimDaemon| daemon.held.is_some() && daemon.settings.standby_cluster.is_some();
+        let standby =
+            |daemon: &SimDaemon| daemon.lease.held.is_some() && daemon.settings.standby_cluster.is_some();
         match self.server.writable() {
             true => "primary",
             false if self.daemon.as_ref().is_some_and(standby) => "standby_leader",
@@ -21,23 +22,23 @@ impl SimNode {
     fn published_tags(&self) -> BTreeMap<String, serde_json::Value> {
         let mut tags = BTreeMap::new();
         let floor = self.server.dir.as_ref().is_some_and(|dir| dir.floor.is_some());
-        if self.tags.nofailover || !self.withheld.is_empty() || floor {
+        if self.config.tags.nofailover || !self.config.withheld.is_empty() || floor {
             tags.insert("nofailover".to_owned(), true.into());
         }
         let leaving = self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some());
-        if leaving || self.tags.nosync || !self.withheld.is_empty() || floor {
+        if leaving || self.config.tags.nosync || !self.config.withheld.is_empty() || floor {
             tags.insert("nosync".to_owned(), true.into());
         }
-        if let Some(priority) = self.tags.sync_priority {
+        if let Some(priority) = self.config.tags.sync_priority {
             tags.insert("sync_priority".to_owned(), priority.into());
         }
-        if let Some(priority) = self.tags.failover_priority {
+        if let Some(priority) = self.config.tags.failover_priority {
             tags.insert("failover_priority".to_owned(), priority.into());
         }
-        if self.tags.clonefrom {
+        if self.config.tags.clonefrom {
             tags.insert("clonefrom".to_owned(), true.into());
         }
-        if let Some(from) = &self.tags.replicatefrom {
+        if let Some(from) = &self.config.tags.replicatefrom {
             tags.insert("replicatefrom".to_owned(), from.as_str().into());
         }
         tags
@@ -52,7 +53,7 @@ impl SimNode {
     pub fn is_as_published(&self, record: &Member) -> bool {
         (record.state.as_str(), record.role.as_str()) == (self.state(), self.role())
             && record.checkpoint_pending == self.checkpoint_pending()
-            && record.timeline == self.timeline().filter(|_| self.server.answers())
+            && record.wal.timeline == self.timeline().filter(|_| self.server.answers())
             && record.tags == self.published_tags()
     }
 
@@ -66,8 +67,11 @@ impl SimNode {
             role: self.role().to_owned(),
             checkpoint_pending: self.checkpoint_pending(),
             tags: self.published_tags(),
-            xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
-            timeline: dir.map(|dir| dir.wal.timeline()),
+            wal: MemberWal {
+                xlog_location: dir.map(|dir| Lsn(dir.wal.end)),
+                timeline: dir.map(|dir| dir.wal.timeline()),
+                ..MemberWal::default()
+            },
             ..Member::default()
         }
     }
@@ -80,36 +84,45 @@ impl SimNode {
             state: self.state().to_owned(),
             primary: self.server.writable(),
             position: dir.map(|dir| Lsn(dir.wal.end)),
-            replayed: dir.map(|dir| Lsn(dir.wal.end.saturating_sub(self.server.unreplayed))),
+            replayed: dir.map(|dir| Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed))),
             timeline: dir.map(|dir| dir.wal.timeline()),
-            streaming: self.server.streaming,
+            streaming: self.server.standby.streaming,
             tags: self.published_tags(),
             system_id: self.identity().filter(|_| !self.is_unfinished()),
-            watchdog_failed: false,
+            limits: PeerLimits {
+                watchdog_failed: false,
+                disk_full: self.server.disk.full,
+                low_settings: self.server.standby.insufficient,
+                restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
+                withheld: self.config.withheld.first().cloned(),
+            },
             matriarch: true,
             known: Some(self.known().timeline),
-            no_room: self.server.full,
-            low_settings: self.server.insufficient,
-            restored_backup: self.server.dir.as_ref().is_some_and(|dir| dir.recovers && !dir.signal),
-            replicates_from_epoch: Some(self.replicates_from_epoch(now)),
-            silent_leader_epoch: Some(self.silent_leader_epoch(now)),
+            epochs: PeerEpochs {
+                replicates_from: Some(self.replicates_from_epoch(now)),
+                silent_leader: Some(self.silent_leader_epoch(now)),
+            },
             logical_slots: Some(self.logical_slots()),
-            withheld: self.withheld.first().cloned(),
         }
     }
 
     /// Returns the epoch of the leader whose host does not answer to this node.
     fn silent_leader_epoch(&self, now: Moment) -> Epoch {
         let Some(daemon) = &self.daemon else { return Epoch(0) };
-        let Some(view) = &daemon.view else { return Epoch(0) };
-        LeaderSilence::epoch(daemon.silence.as_ref(), view, now, daemon.settings.failure_timeout)
+        let Some(view) = &daemon.store.view else { return Epoch(0) };
+        LeaderSilence::epoch(
+            daemon.members.silence.as_ref(),
+            view,
+            now,
+            daemon.settings.failover.failure_timeout,
+        )
     }
 
     /// Extends the new leader's request while the store is unreachable.
     pub fn hold_summons(&mut self, now: Moment) {
-        let Some(daemon) = self.daemon.as_mut().filter(|daemon| !daemon.reachable) else { return };
-        let known = daemon.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
-        if let Some(called) = &mut daemon.summons {
+        let Some(daemon) = self.daemon.as_mut().filter(|daemon| !daemon.store.reachable) else { return };
+        let known = daemon.store.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
+        if let Some(called) = &mut daemon.members.detach_request {
             called.extend_during_outage(known, now, daemon.settings.ttl);
         }
     }
@@ -118,14 +131,16 @@ impl SimNode {
     /// replicate from an older leader.
     fn replicates_from_epoch(&self, now: Moment) -> Epoch {
         let Some(daemon) = &self.daemon else { return Epoch(0) };
-        let view = daemon.view.as_ref();
+        let view = daemon.store.view.as_ref();
         let (known, ttl) = (view.map(|view| view.epoch()).unwrap_or_default(), daemon.settings.ttl);
-        if let Some(summons) = daemon.summons.as_ref().filter(|summons| summons.stands(known, now, ttl)) {
+        if let Some(summons) =
+            daemon.members.detach_request.as_ref().filter(|summons| summons.stands(known, now, ttl))
+        {
             let turned = !self.server.writable() && summons.turned.is_some();
             return if turned { summons.epoch } else { Epoch(0) };
         }
         let Some(key) = view.and_then(|view| view.leader.as_ref()) else { return Epoch(0) };
-        let from = self.server.upstream.as_ref().map(|upstream| upstream.member.as_ref());
+        let from = self.server.standby.upstream.as_ref().map(|upstream| upstream.member.as_ref());
         let turned = !self.server.writable() && from.is_none_or(|from| from == Some(&key.name));
         if turned { key.epoch } else { Epoch(0) }
     }

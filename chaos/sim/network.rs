@@ -31,26 +31,27 @@ pub enum WriteDelivery {
 impl World {
     /// True if messages from one end reach the other. The store is an end too.
     pub(crate) fn hears(&self, from: &str, to: &str) -> bool {
-        if self.cuts.is_empty() && self.deaf.is_empty() {
+        if self.network.cuts.is_empty() && self.network.one_way_cuts.is_empty() {
             return true;
         }
-        self.link(from, to) && !self.deaf.iter().any(|(one, other)| one == from && other == to)
+        self.link(from, to)
+            && !self.network.one_way_cuts.iter().any(|(one, other)| one == from && other == to)
     }
 
     /// True if the link between two ends is not cut.
     pub(crate) fn link(&self, one: &str, other: &str) -> bool {
         let (first, second) = if one < other { (one, other) } else { (other, one) };
-        !self.cuts.iter().any(|cut| cut.0 == first && cut.1 == second)
+        !self.network.cuts.iter().any(|cut| cut.0 == first && cut.1 == second)
     }
 
     /// True if this kind of traffic passes between two running nodes.
     pub(crate) fn passes(&self, kind: Traffic, one: &NodeName, other: &NodeName) -> bool {
         let cut = |kind: Traffic| {
-            if self.kinds.is_empty() {
+            if self.network.traffic_cuts.is_empty() {
                 return false;
             }
             let (first, second) = if one < other { (one, other) } else { (other, one) };
-            self.kinds.iter().any(|cut| cut.0 == kind && cut.1 == *first && cut.2 == *second)
+            self.network.traffic_cuts.iter().any(|cut| cut.0 == kind && cut.1 == *first && cut.2 == *second)
         };
         self.linked(one, other) && !cut(kind)
     }
@@ -60,12 +61,12 @@ impl World {
         if !self.chances.are_there() {
             return Some(Duration::ZERO);
         }
-        let poor = self.nodes[name].poor_line;
+        let poor = self.nodes[name].faults.lost_percent;
         if poor > 0 && self.chances.roll(RandomPurpose::Net, 100) < poor {
             self.hit("F60");
             return None;
         }
-        let slow = self.store.slow;
+        let slow = self.store.faults.slow;
         let usual = 1 + self.chances.roll(RandomPurpose::Net, 4);
         Some(Duration::from_millis(usual + self.chances.roll(RandomPurpose::Net, slow + 1)))
     }

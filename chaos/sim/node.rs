@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use config::{ClusterConfig, NodeName, Tags};
 use coordinator::{
-    AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, HeldLease, Job, JobOutcome, JobsState,
-    KnownStore, LeaderHistory, LeaderHost, LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest,
-    Peer, Postgres, ProcessState, Reason, RequestedAction, RunningPostgres, Standby, SyncWrites, Task,
-    ThisNode, Timelines,
+    AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeState,
+    FailsafeVoters, HeldLease, Job, JobOutcome, JobsState, KnownStore, LeaderHistory, LeaderHost,
+    LeaderSilence, Memory, Observation, OpenRequests, OperatorRequest, OwnPromise, Peer, Postgres,
+    ProcessState, Reason, RequestedAction, RunningPostgres, Standby, Storage, SyncWrites, Task, ThisNode,
+    Timelines,
 };
-use coordinator::{FailsafeAnswer, FailsafeState, FailsafeVoters, OwnPromise};
 use dcs::{ClusterView, Epoch, Lsn, Member, Moment, Revision, SystemId, Timeline};
 
 use super::clock::SimClock;
@@ -29,23 +29,49 @@ pub struct SimNode {
     pub name: NodeName,
     pub up: bool,
     pub clock: SimClock,
-    /// Difference of the wall clock to true time, in seconds.
-    pub wall_ahead: i64,
+    /// Faults that a script has set for this host.
+    pub faults: HostFaults,
     pub fencer: Option<SimFencer>,
     /// When the kernel closes the port of Postgres, as true time. The fencer has set this.
     pub port_closes: Option<Moment>,
     /// True for a server of another cluster, which a standby cluster may replicate from. It has no
     /// daemon.
     pub outside: bool,
+    pub stopped: SuspendedParts,
+    /// The settings of the node.
+    pub config: SimNodeConfig,
+    pub server: SimServer,
+    pub daemon: Option<SimDaemon>,
+    /// Exit status of the daemon, if it ended itself.
+    pub exited: Option<i32>,
+    /// What the daemon keeps on disk for its next start.
+    pub saved: SavedFiles,
+}
+
+/// Faults that a script has set for this host.
+#[derive(Debug, Clone)]
+pub struct HostFaults {
+    /// Difference of the wall clock to true time, in seconds.
+    pub wall_ahead: i64,
     /// True if no fencer can be started here.
     pub unfenceable: bool,
-    pub stopped: SuspendedParts,
     /// Percentage of messages to and from the store that are lost.
-    pub poor_line: u64,
+    pub lost_percent: u64,
     /// Delay of WAL on its way to this host.
-    pub far: Duration,
+    pub wal_delay: Duration,
     /// True if the node believes that the leader's host does not answer.
     pub mishears: bool,
+    /// Jobs that will fail, by their names in scripts.
+    pub failing_jobs: Vec<String>,
+    /// True if the local copy must not be changed, because only it may have some WAL.
+    pub refused: bool,
+    /// Jobs that take longer, with their duration.
+    pub slow_jobs: BTreeMap<String, Duration>,
+}
+
+/// The settings of the node.
+#[derive(Debug, Clone)]
+pub struct SimNodeConfig {
     pub tags: Tags,
     pub withheld: Vec<String>,
     pub bootstrap: BootstrapPermission,
@@ -54,22 +80,17 @@ pub struct SimNode {
     pub forgetful: bool,
     /// The backup that its clone methods would restore.
     pub backup: Option<SimDataDir>,
-    pub server: SimServer,
-    pub daemon: Option<SimDaemon>,
-    /// Jobs that will fail, by their names in scripts.
-    pub fails: Vec<String>,
-    /// True if the local copy must not be changed, because only it may have some WAL.
-    pub refused: bool,
-    /// Jobs that take longer, with their duration.
-    pub slow: BTreeMap<String, Duration>,
-    /// Exit status of the daemon, if it ended itself.
-    pub exited: Option<i32>,
+}
+
+/// What the daemon keeps on disk for its next start.
+#[derive(Debug, Clone)]
+pub struct SavedFiles {
     /// Its promise to a leader that continues without the store.
     pub promise: Option<OwnPromise>,
     /// Its vote: the last epoch whose leader gets no promise any more, and until when.
     pub vote: Option<(Epoch, Moment)>,
     /// The memory that the last daemon saved for the next one.
-    pub kept: Memory,
+    pub memory: Memory,
 }
 
 /// A running daemon.
@@ -78,54 +99,89 @@ pub struct SimDaemon {
     pub started: Moment,
     pub memory: Memory,
     pub settings: Arc<ClusterConfig>,
+    /// Its view of the store, and its own writes.
+    pub store: SimStoreClient,
+    /// Its lease thread.
+    pub lease: SimLease,
+    /// The state of its main loop.
+    pub cycle: SimCycle,
+    pub job: Option<(Job, Moment)>,
+    pub ended: Option<JobOutcome>,
+    /// What it asks other members, and their answers.
+    pub members: SimPeers,
+    /// The answers of the leader's fencer.
+    pub asking: SimLeaderFencer,
+    /// Its part in failsafe mode.
+    pub failsafe: SimFailsafe,
+    pub requests: Vec<OperatorRequest>,
+    pub ending: Option<RequestedAction>,
+}
+
+/// Its view of the store, and its own writes.
+#[derive(Debug, Clone, Default)]
+pub struct SimStoreClient {
     pub view: Option<Arc<ClusterView>>,
     /// When the next view arrives.
     pub view_due: Option<Moment>,
     pub reachable: bool,
     pub seen: Moment,
+    pub sync: SyncWrites,
+    /// When it last published the position.
+    pub position_published: Option<Moment>,
+    pub published: Option<Member>,
+}
+
+/// Its lease thread.
+#[derive(Debug, Clone, Default)]
+pub struct SimLease {
     pub session: Option<i64>,
     pub held: Option<HeldLease>,
     pub released: Option<Epoch>,
-    pub sync: SyncWrites,
     pub renew_due: Moment,
-    pub flight: Option<RenewalInFlight>,
-    /// Time of its last cycle.
-    pub last_cycle: Moment,
+    pub in_flight: Option<RenewalInFlight>,
     /// Since when it has had no working fencer.
     pub unguarded: Option<Moment>,
     /// The epoch whose lease it no longer renews.
     pub given_up: Option<Epoch>,
     /// Since when its server has taken writes without a lease.
     pub unleased_since: Option<Moment>,
-    /// When it last published the position.
-    pub told_position: Option<Moment>,
-    pub job: Option<(Job, Moment)>,
-    pub ended: Option<JobOutcome>,
+}
+
+/// The state of its main loop.
+#[derive(Debug, Clone, Default)]
+pub struct SimCycle {
+    /// Time of its last cycle.
+    pub last: Moment,
+    pub wake: Moment,
+    /// Reason of its last decision.
+    pub reason: Option<Reason>,
+    /// Times of each step within the last minute.
+    pub step_times: BTreeMap<String, Vec<Moment>>,
+}
+
+/// What it asks other members, and their answers.
+#[derive(Debug, Clone, Default)]
+pub struct SimPeers {
     pub history: Option<LeaderHistory>,
     pub history_due: Option<(Moment, NodeName, Epoch)>,
     pub peers: Arc<BTreeMap<NodeName, Peer>>,
     pub answers_due: Vec<(Moment, NodeName)>,
-    pub summons: Option<DetachRequest>,
+    pub detach_request: Option<DetachRequest>,
     /// Set while the host of the leader does not answer.
     pub silence: Option<LeaderSilence>,
-    /// The answers of the leader's fencer.
-    pub asking: SimLeaderFencer,
-    pub leaves: BTreeMap<NodeName, FailsafeAnswer>,
+}
+
+/// Its part in failsafe mode.
+#[derive(Debug, Clone, Default)]
+pub struct SimFailsafe {
+    pub promises: BTreeMap<NodeName, FailsafeAnswer>,
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
     /// The record `failsafe` that it wrote last, and the revision of that write. Older views do not
     /// show it.
     pub written: Option<(Revision, FailsafeVoters)>,
     pub questions: Vec<SimFailsafeRequest>,
     /// The epoch and the time until which all members allow it to continue.
-    pub leave_ends: Option<(Epoch, Moment)>,
-    pub requests: Vec<OperatorRequest>,
-    pub ending: Option<RequestedAction>,
-    pub wake: Moment,
-    pub published: Option<Member>,
-    /// Reason of its last decision.
-    pub last: Option<Reason>,
-    /// Times of each step within the last minute.
-    pub taken: BTreeMap<String, Vec<Moment>>,
+    pub allowed_until: Option<(Epoch, Moment)>,
 }
 
 impl SimDaemon {
@@ -134,10 +190,9 @@ impl SimDaemon {
             started: local,
             memory,
             settings,
-            seen: local,
-            renew_due: now,
-            last_cycle: now,
-            wake: now,
+            store: SimStoreClient { seen: local, ..SimStoreClient::default() },
+            lease: SimLease { renew_due: now, ..SimLease::default() },
+            cycle: SimCycle { last: now, wake: now, ..SimCycle::default() },
             ..Self::default()
         }
     }
@@ -147,28 +202,30 @@ impl SimDaemon {
         let never = Moment(u64::MAX);
         let mut at = never;
         if stopped.lease.is_none() {
-            at = self.flight.as_ref().map_or(self.renew_due, RenewalInFlight::next);
-            if let Some(held) = &self.held {
+            at = self.lease.in_flight.as_ref().map_or(self.lease.renew_due, RenewalInFlight::next);
+            if let Some(held) = &self.lease.held {
                 at = at.min(clock.reaches(held.hard));
             }
         }
         if stopped.main_loop.is_some() {
             return at;
         }
-        at = at.min(self.wake);
+        at = at.min(self.cycle.wake);
         if let Some((_, ends)) = &self.job {
             at = at.min(*ends);
         }
-        let arrivals = self.answers_due.iter().map(|(due, _)| *due);
-        let others = self.view_due.into_iter().chain(self.history_due.iter().map(|(due, ..)| *due));
-        let arrivals = arrivals.chain(self.questions.iter().map(|question| question.due));
+        let arrivals = self.members.answers_due.iter().map(|(due, _)| *due);
+        let others =
+            self.store.view_due.into_iter().chain(self.members.history_due.iter().map(|(due, ..)| *due));
+        let arrivals = arrivals.chain(self.failsafe.questions.iter().map(|question| question.due));
         arrivals.chain(others).chain(self.asking.next()).fold(at, Moment::min)
     }
 
     /// True if this node holds the lease, according to its clock and the newest view.
     pub fn leads(&self, now: Moment) -> bool {
-        let Some(held) = self.held.filter(|held| now < held.soft) else { return false };
-        let newer = self.view.as_ref().filter(|view| self.reachable && view.revision >= held.revision);
+        let Some(held) = self.lease.held.filter(|held| now < held.soft) else { return false };
+        let newer =
+            self.store.view.as_ref().filter(|view| self.store.reachable && view.revision >= held.revision);
         newer.is_none_or(|view| view.leader.as_ref().is_some_and(|leader| leader.epoch == held.epoch))
     }
 }
@@ -184,43 +241,45 @@ impl SimNode {
             name: NodeName::new(name).expect("a name"),
             up: true,
             clock: SimClock::default(),
-            wall_ahead: 0,
+            faults: HostFaults {
+                wall_ahead: 0,
+                unfenceable: false,
+                lost_percent: 0,
+                wal_delay: Duration::ZERO,
+                mishears: false,
+                failing_jobs: Vec::new(),
+                refused: false,
+                slow_jobs: BTreeMap::new(),
+            },
             fencer: Some(SimFencer::default()),
             port_closes: None,
             outside: false,
-            unfenceable: false,
             stopped: SuspendedParts::default(),
-            poor_line: 0,
-            far: Duration::ZERO,
-            mishears: false,
-            tags: Tags::default(),
-            withheld: Vec::new(),
-            bootstrap: BootstrapPermission::Initdb,
-            repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
-            forgetful: false,
-            backup: None,
+            config: SimNodeConfig {
+                tags: Tags::default(),
+                withheld: Vec::new(),
+                bootstrap: BootstrapPermission::Initdb,
+                repair: AllowedRepairs { rewind: true, after_failed_rewind: false, when_diverged: false },
+                forgetful: false,
+                backup: None,
+            },
             server,
             daemon: None,
-            fails: Vec::new(),
-            refused: false,
-            slow: BTreeMap::new(),
             exited: None,
-            promise: None,
-            vote: None,
-            kept: Memory::default(),
+            saved: SavedFiles { promise: None, vote: None, memory: Memory::default() },
         }
     }
 
     /// Ends the daemon and saves its memory.
     pub fn daemon_ends(&mut self) {
         if let Some(daemon) = self.daemon.take() {
-            self.kept = daemon.memory.lasting();
+            self.saved.memory = daemon.memory.lasting();
         }
     }
 
     /// Returns what this host knows about the store.
     pub fn known(&self) -> &KnownStore {
-        self.daemon.as_ref().map_or(&self.kept.store.known, |daemon| &daemon.memory.store.known)
+        self.daemon.as_ref().map_or(&self.saved.memory.store.known, |daemon| &daemon.memory.store.known)
     }
 
     /// Returns the time of the next event on this host.
@@ -235,7 +294,7 @@ impl SimNode {
             None => self.daemon.as_ref().map(|daemon| daemon.next(&self.clock, &self.stopped)),
         };
         let recovery = self.server.promotes.as_ref().map(|(ends, ..)| *ends);
-        [fires, daemon, recovery, self.server.arrives].into_iter().flatten().min()
+        [fires, daemon, recovery, self.server.standby.arrives].into_iter().flatten().min()
     }
 
     /// True during a checkpoint. The checkpointer does not load new settings then.
@@ -248,9 +307,9 @@ impl SimNode {
         let dir = self.server.dir.as_ref().filter(|_| self.server.answers())?;
         let standby = (!self.server.primary).then_some(Standby {
             received: Some(Lsn(dir.wal.end)),
-            replayed: Lsn(dir.wal.end.saturating_sub(self.server.unreplayed)),
-            streaming: self.server.streaming,
-            paused: self.server.replay_paused,
+            replayed: Lsn(dir.wal.end.saturating_sub(self.server.standby.unreplayed)),
+            streaming: self.server.standby.streaming,
+            paused: self.server.standby.replay_paused,
         });
         Some(RunningPostgres {
             at: now,
@@ -262,82 +321,91 @@ impl SimNode {
             slots: self.server.slots.values().cloned().collect(),
             syncs_slots: false,
             senders: Vec::new(),
-            standby_names: self.server.names.text.clone(),
+            standby_names: self.server.commits.names.text.clone(),
             quiet: !self.checkpoints(),
-            closed: self.server.closed,
-            insufficient: self.server.insufficient,
+            closed: self.server.commits.closed,
+            insufficient: self.server.standby.insufficient,
         })
     }
 
     pub fn observe(&self, now: Moment) -> Option<Observation> {
         let daemon = self.daemon.as_ref()?;
-        let scheduled = daemon.view.as_ref().and_then(|view| {
+        let scheduled = daemon.store.view.as_ref().and_then(|view| {
             let at: i64 = view.failover.as_ref()?.value.scheduled_at.as_ref()?.parse().ok()?;
-            Some(at - i64::try_from(self.clock.true_seconds(now)).ok()? - self.wall_ahead)
+            Some(at - i64::try_from(self.clock.true_seconds(now)).ok()? - self.faults.wall_ahead)
         });
         Some(Observation {
             now,
             me: ThisNode {
                 name: self.name.clone(),
-                tags: self.tags.clone(),
-                withheld: self.withheld.clone(),
-                bootstrap: self.bootstrap,
-                repair: self.repair,
-                restores: self.backup.is_some(),
+                tags: self.config.tags.clone(),
+                withheld: self.config.withheld.clone(),
+                bootstrap: self.config.bootstrap,
+                repair: self.config.repair,
+                restores: self.config.backup.is_some(),
             },
             settings: daemon.settings.clone(),
             store: coordinator::StoreState {
-                view: daemon.view.clone(),
-                reachable: daemon.reachable,
-                silent: !daemon.reachable,
-                seen: daemon.seen,
-                released: daemon.released,
+                view: daemon.store.view.clone(),
+                reachable: daemon.store.reachable,
+                silent: !daemon.store.reachable,
+                seen: daemon.store.seen,
+                released: daemon.lease.released,
                 failover_due: scheduled,
                 restored: None,
             },
             failsafe: FailsafeState {
                 unconfirmed: daemon.unseen(),
-                leaves: daemon.leaves.clone(),
-                votes: daemon.votes.clone(),
-                promise: self.promise.clone(),
+                leaves: daemon.failsafe.promises.clone(),
+                votes: daemon.failsafe.votes.clone(),
+                promise: self.saved.promise.clone(),
                 slots: BTreeMap::new(),
             },
-            sync: daemon.sync,
-            lease: daemon.held,
+            sync: daemon.store.sync,
+            lease: daemon.lease.held,
             postgres: Postgres {
                 lingers: self.server.waits_for_standbys(),
                 process: self.server.process,
-                upstream: self.server.upstream.clone().filter(|_| !self.server.primary),
+                upstream: self.server.standby.upstream.clone().filter(|_| !self.server.primary),
                 running: self.running(now),
-                silent_since: self.server.hung,
-                locked_out: self.server.locked.then(|| "password authentication failed".to_owned()),
-                frozen: self.server.suspended && self.server.hung.is_some(),
+                silent_since: self.server.faults.hung,
+                locked_out: self
+                    .server
+                    .faults
+                    .locked_out
+                    .then(|| "password authentication failed".to_owned()),
+                frozen: self.server.faults.suspended && self.server.faults.hung.is_some(),
                 crashed: self.server.crashed,
                 down: self.server.down,
                 catch_up_to: self.server.dir.as_ref().and_then(|dir| dir.floor),
             },
-            takeover: self.server.by_people.then(|| coordinator::TakeoverState {
-                obstacle: self.server.locked.then(|| "password authentication failed".to_owned()),
+            takeover: self.server.writes.started_by_operator.then(|| coordinator::TakeoverState {
+                obstacle: self.server.faults.locked_out.then(|| "password authentication failed".to_owned()),
             }),
-            data: self.server.data(daemon.memory.creates(daemon.ended.as_ref())),
-            disk: DiskState {
-                deleted: self.server.vanished.then(|| "the data directory".to_owned()),
-                full: self.server.full,
-            },
-            timelines: Timelines {
-                leader: daemon.history.clone(),
-                own: self.server.dir.as_ref().map(|dir| dir.wal.switches()).unwrap_or_default(),
+            storage: Storage {
+                data: self.server.data(daemon.memory.creates(daemon.ended.as_ref())),
+                disk: DiskState {
+                    deleted: self.server.disk.vanished.then(|| "the data directory".to_owned()),
+                    full: self.server.disk.full,
+                },
+                timelines: Timelines {
+                    leader: daemon.members.history.clone(),
+                    own: self.server.dir.as_ref().map(|dir| dir.wal.switches()).unwrap_or_default(),
+                },
             },
             jobs: JobsState {
                 running: daemon.job.as_ref().map(|(job, _)| job.clone()),
                 ended: daemon.ended.clone(),
             },
-            peers: daemon.peers.clone(),
-            leader_host: LeaderHost { silence: daemon.silence.clone(), fencer: daemon.asking.answer.clone() },
+            peers: daemon.members.peers.clone(),
+            leader_host: LeaderHost {
+                silence: daemon.members.silence.clone(),
+                fencer: daemon.asking.answer.clone(),
+            },
             requests: OpenRequests {
                 open: daemon.requests.clone(),
                 shutdown: daemon.ending.clone(),
-                detach: daemon.summons.clone(),
+                detach: daemon.members.detach_request.clone(),
             },
         })
     }
@@ -351,7 +419,7 @@ impl SimNode {
             _ => {}
         }
         match self.server.process {
-            ProcessState::Postmaster if self.server.hung.is_none() => "running",
+            ProcessState::Postmaster if self.server.faults.hung.is_none() => "running",
             ProcessState::Postmaster => "unknown",
             _ if self.server.crashed.is_some() => "crashed",
             _ => "stopped",

@@ -11,12 +11,15 @@ impl World {
     /// Clones the nodes again that do not follow a leader with an old leader key.
     fn rejoin_held(&mut self) {
         let held = |node: &&SimNode| {
-            matches!(node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref()), Some(Reason::OldKey(_)))
+            matches!(
+                node.daemon.as_ref().and_then(|daemon| daemon.cycle.reason.as_ref()),
+                Some(Reason::OldKey(_))
+            )
         };
         let held: Vec<NodeName> = self.nodes.values().filter(held).map(|node| node.name.clone()).collect();
         for name in held {
             self.say(">", &format!("people have {name} cloned anew"));
-            self.law.losing = true;
+            self.checks.commits.losing = true;
             let (force, from_leader, consent) = (false, false, ReinitCheck::Unasked);
             self.request(&name, RequestedAction::Reinitialize { force, from_leader, entry: None, consent });
         }
@@ -26,7 +29,7 @@ impl World {
     /// records. Also if the member that was named before does not become a primary.
     pub(super) fn rescue(&mut self) {
         // Nodes report this only if the store really lost data.
-        let lost = self.law.forgot.is_some();
+        let lost = self.checks.commits.forgot.is_some();
         let asks = |reason: Option<&Reason>| match reason {
             Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::SeekVotes { .. }) => true,
             Some(Reason::NotEligible(why) | Reason::LeaseWithoutRight(why)) => {
@@ -37,28 +40,29 @@ impl World {
             }
             _ => false,
         };
-        let leads = self.store.leader.as_ref().map(|leader| leader.name.clone());
-        let fails = leads
-            .clone()
-            .filter(|name| self.law.named.as_ref() == Some(name) && !self.nodes[name].server.writable());
+        let leads = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
+        let fails = leads.clone().filter(|name| {
+            self.checks.commits.named.as_ref() == Some(name) && !self.nodes[name].server.writable()
+        });
         if leads.is_some() && fails.is_none() {
             return self.rejoin_held();
         }
         // A node without a daemon is not listed, so it cannot be named.
-        let able =
-            |node: &SimNode| node.daemon.is_some() && node.server.answers() && node.withheld.is_empty();
+        let able = |node: &SimNode| {
+            node.daemon.is_some() && node.server.answers() && node.config.withheld.is_empty()
+        };
         let mut daemons = self.nodes.values().filter_map(|node| node.daemon.as_ref());
-        if fails.is_none() && !daemons.any(|daemon| asks(daemon.last.as_ref())) {
+        if fails.is_none() && !daemons.any(|daemon| asks(daemon.cycle.reason.as_ref())) {
             return;
         }
         let standbys = self.nodes.values().filter(|node| able(node) && fails.as_ref() != Some(&node.name));
-        let most = standbys.filter(|node| node.tags.may_lead()).filter_map(|node| {
+        let most = standbys.filter(|node| node.config.tags.may_lead()).filter_map(|node| {
             let dir = node.server.dir.as_ref().filter(|dir| dir.floor.is_none())?;
             Some(((dir.wal.timeline(), dir.wal.end), node.name.clone()))
         });
         let Some((_, name)) = most.max() else { return };
         let outside = |node: &SimNode| {
-            let last = node.daemon.as_ref().and_then(|daemon| daemon.last.as_ref());
+            let last = node.daemon.as_ref().and_then(|daemon| daemon.cycle.reason.as_ref());
             matches!(last, Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::SeekVotes { .. }))
         };
         if self.store.settings.failsafe_mode && self.nodes.values().any(outside) {
@@ -70,6 +74,6 @@ impl World {
         self.say(">", &format!("people name {name}"));
         // If this name is refused now, the operator tries again later.
         let _ = self.handover(false, &[name.as_str()]);
-        self.law.named = Some(name);
+        self.checks.commits.named = Some(name);
     }
 }

@@ -484,7 +484,7 @@ pub fn play(text: &str, world: &mut World) {
     for line in text.lines() {
         // A rejected line changes nothing.
         let _ = script::run(line, world);
-        if !world.violations.is_empty() {
+        if !world.outcome.violations.is_empty() {
             return;
         }
     }

@@ -68,7 +68,11 @@ impl World {
     pub(super) fn give_terms(&mut self, name: &NodeName, seen: &Observation) {
         let unannounced = self.planted == Some(InjectedBug::HandoverUnannounced);
         let terms = fencer_terms(seen).filter(|_| self.remote_fencing).map(|(held, patience)| {
-            (held.epoch, held.revision, patience.or(unannounced.then_some(seen.settings.failure_timeout)))
+            (
+                held.epoch,
+                held.revision,
+                patience.or(unannounced.then_some(seen.settings.failover.failure_timeout)),
+            )
         });
         let node = self.node(name);
         let (Some(fencer), Some(daemon)) = (&mut node.fencer, &mut node.daemon) else { return };
@@ -97,14 +101,15 @@ impl World {
         }
         let skips = self.planted == Some(InjectedBug::KeyNotWrittenAgain);
         let daemon = self.daemon(name);
-        let Some(held) = daemon.held.filter(|held| daemon.asking.answered == Some(held.revision) && !skips)
+        let Some(held) =
+            daemon.lease.held.filter(|held| daemon.asking.answered == Some(held.revision) && !skips)
         else {
             return Ok(());
         };
-        let session = daemon.session.filter(|_| !self.store.full);
+        let session = daemon.lease.session.filter(|_| !self.store.faults.full);
         let written = session.and_then(|session| self.store.adopt(name, session, held.revision));
         let (_, revision) = written.ok_or("the leader key cannot be written again")?;
-        self.daemon(name).held = Some(coordinator::HeldLease { revision, ..held });
+        self.daemon(name).lease.held = Some(coordinator::HeldLease { revision, ..held });
         Ok(())
     }
 
@@ -114,13 +119,14 @@ impl World {
         let Some(daemon) = node.daemon.as_ref().filter(|_| self.remote_fencing) else { return };
         let asking = &daemon.asking;
         let last = asking.coming.back().map_or(&asking.answer, |(_, answer)| answer).clone();
-        let key = daemon.view.as_ref().and_then(|view| view.leader.as_ref()).filter(|key| key.name != *name);
+        let key =
+            daemon.store.view.as_ref().and_then(|view| view.leader.as_ref()).filter(|key| key.name != *name);
         let asked = key.map(|key| (key.name.clone(), key.epoch));
         let asked = asked.or_else(|| last.as_ref().map(|last| (last.leader.clone(), last.epoch)));
         let asked = asked.filter(|(leader, _)| {
             !node.server.writable() && !daemon.settings.pause && self.passes(Traffic::Rest, name, leader)
         });
-        let arrives = self.now + ANSWER + node.far;
+        let arrives = self.now + ANSWER + node.faults.wal_delay;
         let answer = asked.and_then(|(leader, epoch)| self.fencer_answers(leader, epoch, kills));
         if answer != last {
             self.daemon(name).asking.coming.push_back((arrives, answer));

@@ -16,14 +16,16 @@ impl World {
     /// shutdown checkpoint.
     pub(super) fn lingers(&self, name: &NodeName, task: &Task) -> bool {
         let server = &self.nodes[name].server;
-        matches!(task, Task::Stop(StopMode::Handover | StopMode::Fast)) && server.lingers && server.writable()
+        matches!(task, Task::Stop(StopMode::Handover | StopMode::Fast))
+            && server.faults.silent_standby
+            && server.writable()
     }
 
     /// Begins this wait.
     pub(super) fn linger(&mut self, name: &NodeName) {
         let now = self.clock(name);
         let server = &mut self.node(name).server;
-        server.hung = Some(now);
+        server.faults.hung = Some(now);
         if let Some(dir) = &mut server.dir {
             dir.shutdown_checkpoint();
             dir.to_recover = 0;
@@ -33,7 +35,7 @@ impl World {
 
     /// Creates a data directory from the node's backup.
     pub(super) fn restore(&mut self, name: &NodeName) -> Result<(), String> {
-        let backup = self.nodes[name].backup.clone().ok_or("there is no backup")?;
+        let backup = self.nodes[name].config.backup.clone().ok_or("there is no backup")?;
         self.fill(name, backup)
     }
 
@@ -71,8 +73,11 @@ impl World {
     fn source_of(&self, name: &NodeName) -> Option<(&NodeName, &server::Wal)> {
         let node = &self.nodes[name];
         let server = &node.server;
-        let able = node.up && server.process == ProcessState::Postmaster && !server.primary && !server.frozen;
-        let upstream = server.upstream.as_ref().filter(|_| able)?;
+        let able = node.up
+            && server.process == ProcessState::Postmaster
+            && !server.primary
+            && !server.standby.frozen;
+        let upstream = server.standby.upstream.as_ref().filter(|_| able)?;
         let outside = match &upstream.member {
             Some(_) => None,
             None => NodeName::new(&upstream.host).ok(),
@@ -106,7 +111,7 @@ impl World {
         };
         let twins = possible && !mine.is_part_of(theirs);
         let unwatched = self.nodes[name].stopped.daemon.is_some() || self.nodes[name].daemon.is_none();
-        if twins && !(self.law.forgot.is_some() && (unwatched || mine.is_like(theirs))) {
+        if twins && !(self.checks.commits.forgot.is_some() && (unwatched || mine.is_like(theirs))) {
             let from = from.clone();
             self.broken(format!("{name} streams from {from}, and their histories are not the same"));
         }
@@ -114,17 +119,17 @@ impl World {
             self.streams(name, false);
             return;
         }
-        if !self.nodes[name].server.streaming {
-            self.node(name).server.streaming = true;
+        if !self.nodes[name].server.standby.streaming {
+            self.node(name).server.standby.streaming = true;
         }
-        let (now, far) = (self.now, self.nodes[name].far);
-        if !all && self.nodes[name].server.arrives.is_none() {
+        let (now, far) = (self.now, self.nodes[name].faults.wal_delay);
+        if !all && self.nodes[name].server.standby.arrives.is_none() {
             let due = now + Duration::from_millis(1 + self.chances.roll(RandomPurpose::Net, 30)) + far;
-            self.node(name).server.arrives = Some(due);
+            self.node(name).server.standby.arrives = Some(due);
         }
-        if all || self.nodes[name].server.arrives.is_some_and(|due| due <= now) {
+        if all || self.nodes[name].server.standby.arrives.is_some_and(|due| due <= now) {
             if !all {
-                self.node(name).server.arrives = None;
+                self.node(name).server.standby.arrives = None;
             }
             let theirs = self.source_of(name).map(|(_, theirs)| theirs.clone());
             self.arrived(name, theirs);
@@ -134,9 +139,9 @@ impl World {
     /// Sets if a standby streams, and drops WAL in transit.
     fn streams(&mut self, name: &NodeName, streaming: bool) {
         let server = &self.nodes[name].server;
-        if server.streaming != streaming || server.arrives.is_some() {
+        if server.standby.streaming != streaming || server.standby.arrives.is_some() {
             let server = &mut self.node(name).server;
-            (server.streaming, server.arrives) = (streaming, None);
+            (server.standby.streaming, server.standby.arrives) = (streaming, None);
         }
     }
 
@@ -144,17 +149,17 @@ impl World {
     fn arrived(&mut self, name: &NodeName, log: Option<server::Wal>) {
         let server = &self.nodes[name].server;
         let waits = server.dir.as_ref().is_some_and(|dir| dir.floor.is_some());
-        if log.is_none() && !server.torn && !waits {
+        if log.is_none() && !server.disk.torn_wal && !waits {
             return;
         }
         let server = &mut self.node(name).server;
-        if server.torn && server.hung.take().is_some() {
-            server.torn = false;
+        if server.disk.torn_wal && server.faults.hung.take().is_some() {
+            server.disk.torn_wal = false;
         }
         let Some(dir) = &mut server.dir else { return };
         if let Some(log) = log {
             dir.wal = log;
-            server.torn = false;
+            server.disk.torn_wal = false;
         }
         if dir.floor.is_some_and(|floor| Lsn(dir.wal.end) >= floor) {
             dir.floor = None;

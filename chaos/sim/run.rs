@@ -36,14 +36,14 @@ pub struct SimResult {
 pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>) -> (World, Duration) {
     let mut world = World::new(Some(seed));
     world.planted = planted;
-    world.mute = !told;
+    world.transcript.mute = !told;
     let began = world.now;
     random_script::play(schedule, &mut world);
     if random_script::is_calm(schedule) {
         world.keeps_its_leader();
     }
     let lived = world.now.since(began);
-    if world.violations.is_empty() && world.stays.is_none() {
+    if world.outcome.violations.is_empty() && world.checks.stays.is_none() {
         world.say(">", "all faults end");
         world.converge(BOUND);
     }
@@ -56,17 +56,20 @@ pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>)
 pub fn judge(seed: u64, schedule: &str) -> SimResult {
     let (world, lived) = live(seed, schedule, false, None);
     let (again, _) = live(seed, schedule, false, None);
-    let mut violations = world.violations;
-    if world.digest != again.digest {
-        violations.push(format!("the same life went two ways: {:x}, {:x}", world.digest, again.digest));
+    let mut violations = world.outcome.violations;
+    if world.outcome.digest != again.outcome.digest {
+        violations.push(format!(
+            "the same life went two ways: {:x}, {:x}",
+            world.outcome.digest, again.outcome.digest
+        ));
     }
     SimResult {
         violations,
-        digest: world.digest,
+        digest: world.outcome.digest,
         lived,
-        events: world.events,
-        commits: (world.law.commits, world.law.late),
-        shown: world.shown,
-        marks: world.marks,
+        events: world.outcome.events,
+        commits: (world.checks.commits.commits, world.checks.commits.late),
+        shown: world.transcript.reasons,
+        marks: world.outcome.covered,
     }
 }

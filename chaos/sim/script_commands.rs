@@ -48,14 +48,14 @@ impl World {
             ["switchover", rest @ ..] => self.handover(true, rest),
             ["failover", rest @ ..] => self.handover(false, rest),
             ["heal"] => {
-                self.cuts.clear();
-                self.deaf.clear();
-                self.kinds.clear();
+                self.network.cuts.clear();
+                self.network.one_way_cuts.clear();
+                self.network.traffic_cuts.clear();
                 Ok(())
             }
             ["cut", one, other] => self.cut(one, other),
             ["stays", why @ ..] => {
-                self.stays = Some(why.join(" "));
+                self.checks.stays = Some(why.join(" "));
                 Ok(())
             }
             ["expect", what @ ..] => self.expect(what),
@@ -87,10 +87,10 @@ impl World {
             ("write", [bytes]) => self.write(name, position(bytes)?)?,
             ("tag", [pair]) => self.tag(name, pair)?,
             ("withhold", []) => {
-                self.node(name).withheld.clear();
+                self.node(name).config.withheld.clear();
                 self.wake(name);
             }
-            ("withhold", why) => self.node(name).withheld = vec![why.join(" ")],
+            ("withhold", why) => self.node(name).config.withheld = vec![why.join(" ")],
             ("restore", ["from", source]) => {
                 let source = known(self, source)?;
                 let copy = self.dir(&source)?.clone();
@@ -100,29 +100,29 @@ impl World {
                 self.loses_by_hand();
             }
             ("recovery-signal", []) => self.dir(name)?.recovers = true,
-            ("forgetful", []) => self.node(name).forgetful = true,
+            ("forgetful", []) => self.node(name).config.forgetful = true,
             ("unrewindable", []) => self.dir(name)?.rewindable = false,
-            ("fail", [job]) => self.node(name).fails.push((*job).to_owned()),
+            ("fail", [job]) => self.node(name).faults.failing_jobs.push((*job).to_owned()),
             ("fail", [job, times]) => {
                 let times = times.parse().map_err(|_| "how often?".to_owned())?;
-                self.node(name).fails.extend(std::iter::repeat_n((*job).to_owned(), times));
+                self.node(name).faults.failing_jobs.extend(std::iter::repeat_n((*job).to_owned(), times));
             }
-            ("refuse", []) => self.node(name).refused = true,
-            ("allow", []) => self.node(name).refused = false,
+            ("refuse", []) => self.node(name).faults.refused = true,
+            ("allow", []) => self.node(name).faults.refused = false,
             ("slow", [job, span]) => {
                 let span = duration(span)?;
-                self.node(name).slow.insert((*job).to_owned(), span);
+                self.node(name).faults.slow_jobs.insert((*job).to_owned(), span);
             }
             ("redo", [bytes]) => self.dir(name)?.to_recover = position(bytes)?,
-            ("slack", [bytes]) => self.node(name).server.slack = position(bytes)?,
-            ("freeze", []) => self.node(name).server.frozen = true,
-            ("thaw", []) => self.node(name).server.frozen = false,
-            ("hang", []) => self.node(name).server.hung = Some(now),
+            ("slack", [bytes]) => self.node(name).server.standby.flush_lag = position(bytes)?,
+            ("freeze", []) => self.node(name).server.standby.frozen = true,
+            ("thaw", []) => self.node(name).server.standby.frozen = false,
+            ("hang", []) => self.node(name).server.faults.hung = Some(now),
             ("lock-out", []) => self.node(name).server.lock(Some(now)),
             ("by-people", []) => {
                 // The operator started this server, so it has no epoch and no fencer deadline.
                 let node = self.node(name);
-                (node.server.by_people, node.server.epoch) = (true, None);
+                (node.server.writes.started_by_operator, node.server.writes.epoch) = (true, None);
                 if let Some(fencer) = &mut node.fencer {
                     fencer.fires = None;
                 }
@@ -132,18 +132,20 @@ impl World {
                 self.wake(name);
             }
             ("suspend", []) => {
-                self.node(name).server.hung = Some(now);
-                self.node(name).server.suspended = true;
+                self.node(name).server.faults.hung = Some(now);
+                self.node(name).server.faults.suspended = true;
             }
             ("respond", []) => {
-                (self.node(name).server.hung, self.node(name).server.suspended) = (None, false);
+                (self.node(name).server.faults.hung, self.node(name).server.faults.suspended) = (None, false);
                 self.wake(name);
             }
-            ("torn", []) if self.nodes[name].server.streaming => self.node(name).server.torn = true,
+            ("torn", []) if self.nodes[name].server.standby.streaming => {
+                self.node(name).server.disk.torn_wal = true
+            }
             ("torn", []) => return Err("it does not stream".into()),
-            ("linger", []) => self.node(name).server.lingers = true,
+            ("linger", []) => self.node(name).server.faults.silent_standby = true,
             ("insufficient", []) => {
-                self.node(name).server.insufficient = true;
+                self.node(name).server.standby.insufficient = true;
                 self.wake(name);
             }
             ("foreign", []) => self.dir(name)?.system_id = SystemId(1),
@@ -174,7 +176,7 @@ impl World {
     fn configured(&mut self, verb: &str, name: &NodeName, rest: &[&str]) -> Option<CommandResult> {
         match (verb, rest) {
             ("repair", allowed) => {
-                let repair = &mut self.node(name).repair;
+                let repair = &mut self.node(name).config.repair;
                 repair.rewind = allowed.contains(&"rewind");
                 repair.after_failed_rewind = allowed.contains(&"after-failed-rewind");
                 repair.when_diverged = allowed.contains(&"when-diverged");
@@ -182,11 +184,11 @@ impl World {
             ("back-up", ["of", source]) => {
                 let copied = known(self, source).and_then(|source| self.dir(&source).cloned());
                 match copied {
-                    Ok(dir) => self.node(name).backup = Some(dir),
+                    Ok(dir) => self.node(name).config.backup = Some(dir),
                     Err(why) => return Some(Err(why)),
                 }
             }
-            ("no-bootstrap", []) => self.node(name).bootstrap = BootstrapPermission::Never,
+            ("no-bootstrap", []) => self.node(name).config.bootstrap = BootstrapPermission::Never,
             _ => return None,
         }
         Some(Ok(()))
@@ -199,7 +201,7 @@ impl World {
     pub(super) fn wake(&mut self, name: &NodeName) {
         let now = self.now;
         if let Some(daemon) = &mut self.node(name).daemon {
-            daemon.wake = now;
+            daemon.cycle.wake = now;
         }
     }
 
@@ -214,11 +216,11 @@ impl World {
         let (now, local, settings) = (self.now, self.clock(name), self.store.settings.clone());
         let forgets = self.planted == Some(InjectedBug::PromiseLostAtRestart);
         let node = self.node(name);
-        (node.up, node.unfenceable) = (true, false);
+        (node.up, node.faults.unfenceable) = (true, false);
         if node.daemon.is_none() {
-            node.promise.take_if(|_| node.forgetful || forgets);
-            node.vote.take_if(|_| forgets);
-            node.daemon = Some(SimDaemon::new(now, local, settings, node.kept.clone()));
+            node.saved.promise.take_if(|_| node.config.forgetful || forgets);
+            node.saved.vote.take_if(|_| forgets);
+            node.daemon = Some(SimDaemon::new(now, local, settings, node.saved.memory.clone()));
             node.exited = None;
             node.fencer.iter_mut().for_each(|fencer| fencer.answering.end());
             if self.planted == Some(InjectedBug::LeftLeaderForgotten) {
@@ -233,7 +235,7 @@ impl World {
     fn cut(&mut self, one: &str, other: &str) -> CommandResult {
         let (first, second) = if one < other { (one, other) } else { (other, one) };
         if first != second {
-            self.cuts.insert((first.to_owned(), second.to_owned()));
+            self.network.cuts.insert((first.to_owned(), second.to_owned()));
         }
         Ok(())
     }
@@ -242,7 +244,7 @@ impl World {
         if !self.nodes[name].server.writable() || !self.nodes[name].server.answers() {
             return Err("it takes no writes".into());
         }
-        if self.nodes[name].server.closed {
+        if self.nodes[name].server.commits.closed {
             return Err("it lets no clients in".into());
         }
         self.dir(name)?.wal.end += bytes;
@@ -253,7 +255,7 @@ impl World {
 
     fn tag(&mut self, name: &NodeName, pair: &str) -> CommandResult {
         let (key, value) = pair.split_once('=').unwrap_or((pair, "true"));
-        let tags = &mut self.node(name).tags;
+        let tags = &mut self.node(name).config.tags;
         match key {
             "nofailover" => tags.nofailover = value == "true",
             "failover_priority" => {
@@ -274,7 +276,7 @@ impl World {
     pub(super) fn setting(&mut self, pair: &str) -> CommandResult {
         let Some((key, value)) = pair.split_once('=') else { return Err("key=value".into()) };
         let seconds = || value.parse().map(Duration::from_secs).map_err(|_| "no number".to_owned());
-        if let ("failsafe_mode=false", Some(failover)) = (pair, &self.store.failover)
+        if let ("failsafe_mode=false", Some(failover)) = (pair, &self.store.records.failover)
             && let Some(named) = &failover.value.candidate
         {
             self.makes_sure(named)?;
@@ -284,20 +286,20 @@ impl World {
             "pause" => settings.pause = value == "true",
             "ttl" => settings.ttl = seconds()?,
             "loop_wait" => settings.loop_wait = seconds()?,
-            "primary_start_timeout" => settings.primary_start_timeout = seconds()?,
-            "failure_timeout" => settings.failure_timeout = seconds()?,
-            "primary_race_backoff" => settings.primary_race_backoff = seconds()?,
-            "member_slots_ttl" => settings.member_slots_ttl = seconds()?,
-            "maximum_lag_on_failover" => settings.maximum_lag_on_failover = position(value)?,
+            "primary_start_timeout" => settings.failover.primary_start_timeout = seconds()?,
+            "failure_timeout" => settings.failover.failure_timeout = seconds()?,
+            "primary_race_backoff" => settings.failover.primary_race_backoff = seconds()?,
+            "member_slots_ttl" => settings.slots.member_ttl = seconds()?,
+            "maximum_lag_on_failover" => settings.failover.maximum_lag = position(value)?,
             "failsafe_mode" => settings.failsafe_mode = value == "true",
-            "check_timeline" => settings.check_timeline = value == "true",
+            "check_timeline" => settings.failover.check_timeline = value == "true",
             "standby" => settings.standby_cluster = standby(value),
             "slots" | "ignore_slots" => self.slots_setting(key, value)?,
-            "use_slots" => settings.use_slots = value == "true",
+            "use_slots" => settings.slots.enabled = value == "true",
             _ => self.synchronous_setting(key, value)?,
         }
         let written = self.store.commit();
-        self.store.config = self.store.config.map(|_| written);
+        self.store.records.config = self.store.records.config.map(|_| written);
         Ok(())
     }
 
@@ -305,7 +307,7 @@ impl World {
     pub(super) fn handover(&mut self, planned: bool, rest: &[&str]) -> CommandResult {
         let mut failover = Failover::default();
         if planned {
-            failover.leader = self.store.leader.as_ref().map(|leader| leader.name.to_string());
+            failover.leader = self.store.records.leader.as_ref().map(|leader| leader.name.to_string());
         }
         let mut words = rest.iter();
         while let Some(word) = words.next() {
@@ -321,9 +323,9 @@ impl World {
         if let (false, Some(named)) = (self.store.settings.failsafe_mode, &failover.candidate) {
             self.makes_sure(named)?;
         }
-        self.law.losing |= failover.leader.is_none();
+        self.checks.commits.losing |= failover.leader.is_none();
         let revision = self.store.commit();
-        self.store.failover = Some(Versioned { value: failover, revision });
+        self.store.records.failover = Some(Versioned { value: failover, revision });
         Ok(())
     }
 
@@ -342,12 +344,12 @@ impl World {
 
     /// Ends all faults and repairs what they broke.
     pub(super) fn end_faults(&mut self) {
-        self.cuts.clear();
-        self.deaf.clear();
-        self.kinds.clear();
+        self.network.cuts.clear();
+        self.network.one_way_cuts.clear();
+        self.network.traffic_cuts.clear();
         self.store_returns();
         self.watches_lag(Duration::ZERO);
-        (self.store.full, self.store.slow) = (false, 0);
+        (self.store.faults.full, self.store.faults.slow) = (false, 0);
         if self.store.settings.pause {
             // Like the verb `resume`.
             self.excuse(self.store.longest());
@@ -361,18 +363,24 @@ impl World {
         }
         for name in self.names().iter() {
             let node = self.node(name);
-            node.fails.clear();
-            node.slow.clear();
-            node.refused = false;
-            node.withheld.clear();
-            node.server.frozen = false;
-            node.server.slack = 0;
-            node.server.hung = None;
-            node.server.suspended = false;
-            (node.server.unreadable, node.server.unseen, node.server.damaged) = (false, false, false);
-            node.server.lingers = false;
-            (node.server.replay_paused, node.server.unreplayed, node.server.stranger) = (false, 0, None);
-            (node.poor_line, node.far, node.mishears) = (0, Duration::ZERO, false);
+            node.faults.failing_jobs.clear();
+            node.faults.slow_jobs.clear();
+            node.faults.refused = false;
+            node.config.withheld.clear();
+            node.server.standby.frozen = false;
+            node.server.standby.flush_lag = 0;
+            node.server.faults.hung = None;
+            node.server.faults.suspended = false;
+            (node.server.disk.unreadable, node.server.disk.unavailable, node.server.disk.damaged) =
+                (false, false, false);
+            node.server.faults.silent_standby = false;
+            (
+                node.server.standby.replay_paused,
+                node.server.standby.unreplayed,
+                node.server.faults.foreign_sender,
+            ) = (false, 0, None);
+            (node.faults.lost_percent, node.faults.wal_delay, node.faults.mishears) =
+                (0, Duration::ZERO, false);
             if let Some((_, until, _)) = &mut node.stopped.host {
                 *until = now;
             }

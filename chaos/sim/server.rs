@@ -161,87 +161,122 @@ impl SimDataDir {
 #[derive(Debug, Clone, Default)]
 pub struct SimServer {
     pub dir: Option<SimDataDir>,
+    /// Faults of the disk and of the data directory.
+    pub disk: SimDisk,
+    /// Faults of the running server.
+    pub faults: ServerFaults,
+    pub process: ProcessState,
+    pub primary: bool,
+    /// How it came to take writes. The checks use this.
+    pub writes: WriteHistory,
+    pub crashed: Option<Moment>,
+    pub down: Option<Moment>,
+    /// Streaming and replay on a standby.
+    pub standby: SimStandby,
+    pub slots: BTreeMap<String, coordinator::ReplicationSlot>,
+    /// What commits wait for, and what clients can read.
+    pub commits: SimCommits,
+    /// Time when its promotion ends, its epoch, and the timeline that the new one must exceed.
+    pub promotes: Option<(Moment, Epoch, Timeline)>,
+}
+
+/// Faults of the disk and of the data directory.
+#[derive(Debug, Clone, Default)]
+pub struct SimDisk {
     /// True if its data directory was deleted while it ran as primary, and no copy was begun since.
     pub vanished: bool,
     /// True if the data directory cannot be read and needs the operator.
     pub unreadable: bool,
     /// True if the disk with the data directory is not available yet.
-    pub unseen: bool,
-    /// True if a standby that does not answer is connected. A clean stop waits for it.
-    pub lingers: bool,
+    pub unavailable: bool,
     /// True if the control file is damaged. A checkpoint of the running server writes it again.
     pub damaged: bool,
-    pub process: ProcessState,
-    pub primary: bool,
-    /// True if it takes writes since a time when no process on its host could end the epoch.
-    pub unwatched: bool,
-    /// Since when SQL does not answer although the postmaster runs.
-    pub hung: Option<Moment>,
     /// True if there is no free disk space.
     pub full: bool,
-    /// True if the daemon cannot log in.
-    pub locked: bool,
-    /// True if the operator started this server and its node has not taken the lease since.
-    pub by_people: bool,
-    /// True if a signal has stopped the postmaster.
-    pub suspended: bool,
-    pub crashed: Option<Moment>,
-    pub down: Option<Moment>,
-    pub upstream: Option<Upstream>,
-    pub streaming: bool,
-    /// True if replay is paused because the primary has larger settings.
-    pub insufficient: bool,
-    /// True if replication is stopped by a test.
-    pub frozen: bool,
-    pub slots: BTreeMap<String, coordinator::ReplicationSlot>,
     /// True if the first WAL file of its last timeline is incomplete. A promotion then fails, and
     /// the server is consistent only after it has streamed again.
-    pub torn: bool,
-    /// Value of `synchronous_standby_names`.
-    pub names: SimStandbyNames,
-    /// Older values, and until when some processes use each of them.
-    pub stragglers: Vec<(Moment, SimStandbyNames)>,
-    /// When WAL in transit arrives.
-    pub arrives: Option<Moment>,
-    /// Bytes of WAL that were received but not replayed.
-    pub unreplayed: u64,
-    /// True if replay is paused.
-    pub replay_paused: bool,
+    pub torn_wal: bool,
+}
+
+/// Faults of the running server.
+#[derive(Debug, Clone, Default)]
+pub struct ServerFaults {
+    /// True if a standby that does not answer is connected. A clean stop waits for it.
+    pub silent_standby: bool,
+    /// Since when SQL does not answer although the postmaster runs.
+    pub hung: Option<Moment>,
+    /// True if the daemon cannot log in.
+    pub locked_out: bool,
+    /// True if a signal has stopped the postmaster.
+    pub suspended: bool,
+    /// Why the server that is being started will fail.
+    pub start_error: Option<String>,
+    /// The member whose name a foreign server uses.
+    pub foreign_sender: Option<String>,
+}
+
+/// How it came to take writes. The checks use this.
+#[derive(Debug, Clone, Default)]
+pub struct WriteHistory {
+    /// True if it takes writes since a time when no process on its host could end the epoch.
+    pub unwatched: bool,
+    /// True if the operator started this server and its node has not taken the lease since.
+    pub started_by_operator: bool,
     /// The epoch in which it last became a primary.
     pub epoch: Option<Epoch>,
-    /// Time when its promotion ends, its epoch, and the timeline that the new one must exceed.
-    pub promotes: Option<(Moment, Epoch, Timeline)>,
-    /// Why the server that is being started will fail.
-    pub doomed: Option<String>,
-    /// The member whose name a foreign server uses.
-    pub stranger: Option<String>,
-    /// Set if the operator changed `synchronous_standby_names`: since when the daemon can notice it.
-    pub by_hand: Option<Moment>,
-    /// Bytes by which its reported flush position lags.
-    pub slack: u64,
-    /// Commits that were not acknowledged yet.
-    pub waiting: Vec<Wal>,
-    /// True if it accepts no clients.
-    pub closed: bool,
     /// The epoch in which it took writes when its host and clock were suspended. Cleared when it
     /// leads again or stops.
     pub outlived: Option<Epoch>,
     /// True if it leads again although another member was promoted during that time. Its own clock
     /// could not show this.
     pub beyond: bool,
+}
+
+/// Streaming and replay on a standby.
+#[derive(Debug, Clone, Default)]
+pub struct SimStandby {
+    pub upstream: Option<Upstream>,
+    pub streaming: bool,
+    /// True if replay is paused because the primary has larger settings.
+    pub insufficient: bool,
+    /// True if replication is stopped by a test.
+    pub frozen: bool,
+    /// When WAL in transit arrives.
+    pub arrives: Option<Moment>,
+    /// Bytes of WAL that were received but not replayed.
+    pub unreplayed: u64,
+    /// True if replay is paused.
+    pub replay_paused: bool,
+    /// Bytes by which its reported flush position lags.
+    pub flush_lag: u64,
+}
+
+/// What commits wait for, and what clients can read.
+#[derive(Debug, Clone, Default)]
+pub struct SimCommits {
+    /// Value of `synchronous_standby_names`.
+    pub names: SimStandbyNames,
+    /// Older values, and until when some processes use each of them.
+    pub older_names: Vec<(Moment, SimStandbyNames)>,
+    /// Set if the operator changed `synchronous_standby_names`: since when the daemon can notice it.
+    pub names_by_hand: Option<Moment>,
+    /// Commits that were not acknowledged yet.
+    pub waiting: Vec<Wal>,
+    /// True if it accepts no clients.
+    pub closed: bool,
     /// WAL that clients could not read before a restart, but can read once the server is open.
     pub unread: Option<Wal>,
 }
 
 impl SimServer {
     pub fn data(&self, bootstrapping: bool) -> DataDirState {
-        if self.unseen {
+        if self.disk.unavailable {
             return DataDirState::Unseen;
         }
-        if self.damaged && self.dir.is_some() {
+        if self.disk.damaged && self.dir.is_some() {
             return DataDirState::Damaged("pg_control cannot be read".into());
         }
-        if self.unreadable {
+        if self.disk.unreadable {
             return DataDirState::Unreadable("pg_control cannot be read".into());
         }
         match &self.dir {
@@ -257,12 +292,12 @@ impl SimServer {
     /// True if it has written its shutdown checkpoint and waits for a standby that does not answer.
     pub fn waits_for_standbys(&self) -> bool {
         let down = self.dir.as_ref().is_some_and(|dir| dir.state == ControlState::ShutDown);
-        self.lingers && down && self.process == ProcessState::Postmaster
+        self.faults.silent_standby && down && self.process == ProcessState::Postmaster
     }
 
     /// Blocks the daemon's login since this time, or allows it again.
     pub fn lock(&mut self, since: Option<Moment>) {
-        (self.hung, self.locked) = (since, since.is_some());
+        (self.faults.hung, self.faults.locked_out) = (since, since.is_some());
     }
 
     /// True if Postgres takes writes.
@@ -272,7 +307,7 @@ impl SimServer {
 
     /// True if it answers SQL.
     pub fn answers(&self) -> bool {
-        self.process == ProcessState::Postmaster && self.hung.is_none()
+        self.process == ProcessState::Postmaster && self.faults.hung.is_none()
     }
 
     /// Ends the processes without a clean stop.
@@ -281,12 +316,12 @@ impl SimServer {
             return;
         }
         self.process = left;
-        (self.outlived, self.beyond) = (None, false);
+        (self.writes.outlived, self.writes.beyond) = (None, false);
         self.promotes = None;
-        self.waiting.clear();
-        self.streaming = false;
-        self.hung = None;
-        self.suspended = false;
+        self.commits.waiting.clear();
+        self.standby.streaming = false;
+        self.faults.hung = None;
+        self.faults.suspended = false;
     }
 
     /// Stops the server cleanly.
@@ -302,12 +337,12 @@ impl SimServer {
             }
         }
         self.process = ProcessState::Gone;
-        (self.outlived, self.beyond) = (None, false);
+        (self.writes.outlived, self.writes.beyond) = (None, false);
         self.promotes = None;
-        self.waiting.clear();
-        self.streaming = false;
-        self.hung = None;
-        self.suspended = false;
+        self.commits.waiting.clear();
+        self.standby.streaming = false;
+        self.faults.hung = None;
+        self.faults.suspended = false;
     }
 
     /// Starts the server as a standby or as a primary.
@@ -319,16 +354,16 @@ impl SimServer {
             dir.state = if primary { ControlState::InProduction } else { ControlState::InArchiveRecovery };
         }
         self.process = ProcessState::Postmaster;
-        self.closed = false;
-        self.insufficient = false;
-        self.stragglers.clear();
+        self.commits.closed = false;
+        self.standby.insufficient = false;
+        self.commits.older_names.clear();
         self.primary = primary;
         self.crashed = None;
         self.down = None;
-        self.hung = None;
-        self.suspended = false;
-        self.streaming = false;
-        self.upstream = upstream;
+        self.faults.hung = None;
+        self.faults.suspended = false;
+        self.standby.streaming = false;
+        self.standby.upstream = upstream;
     }
 
     /// Promotes the server to a new timeline.
@@ -342,7 +377,7 @@ impl SimServer {
         dir.settled = false;
         dir.floor = None;
         self.primary = true;
-        self.upstream = None;
-        self.streaming = false;
+        self.standby.upstream = None;
+        self.standby.streaming = false;
     }
 }

@@ -20,7 +20,7 @@ impl World {
     /// Handles `cluster NODE=primary@TL/LSN NODE=replica@TL/LSN NODE=empty NODE=stopped@…`. The
     /// transcript begins when the cluster runs.
     pub(super) fn cluster(&mut self, parts: &[&str]) -> CommandResult {
-        self.quiet = true;
+        self.transcript.quiet = true;
         let mut leader = None;
         for part in parts {
             let Some((name, how)) = part.split_once('=') else { return Err(format!("{part}: NODE=…")) };
@@ -75,7 +75,7 @@ impl World {
             "replica" => server.start(false, None),
             "frozen" => {
                 server.start(false, None);
-                server.frozen = true;
+                server.standby.frozen = true;
             }
             "crashed" | "stopped" | "absent" | "standby" | "foreign" => {}
             _ => {
@@ -89,11 +89,11 @@ impl World {
 
     /// Fills the store as if this node had been the leader for some time.
     fn found(&mut self, leader: &NodeName) {
-        self.store.initialize = Initialize::Done(CLUSTER);
+        self.store.records.initialize = Initialize::Done(CLUSTER);
         self.store.identities.push(CLUSTER);
         let wal = self.nodes[leader].server.dir.as_ref().map(|dir| dir.wal.clone());
         let switches = wal.as_ref().map(Wal::switches).unwrap_or_default();
-        self.store.status.optime = wal.map(|wal| Lsn(wal.end));
+        self.store.records.status.optime = wal.map(|wal| Lsn(wal.end));
         let row = |(timeline, lsn)| dcs::HistoryRow {
             timeline,
             lsn,
@@ -101,13 +101,13 @@ impl World {
             timestamp: None,
             leader: None,
         };
-        self.store.history = Some(switches.into_iter().map(row).collect());
+        self.store.records.history = Some(switches.into_iter().map(row).collect());
         let revision = self.store.commit();
-        self.store.config = Some(revision);
+        self.store.records.config = Some(revision);
         let timeline = self.nodes[leader].timeline().unwrap_or_default();
         let (name, revision) = (leader.clone(), self.store.commit());
-        self.store.epoch = Some(Epoch(revision.0));
-        self.store.claimed = (revision, timeline);
-        self.store.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
+        self.store.records.epoch = Some(Epoch(revision.0));
+        self.store.records.claimed = (revision, timeline);
+        self.store.records.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
     }
 }

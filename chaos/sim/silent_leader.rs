@@ -30,24 +30,24 @@ impl ReplacedLeaders {
 impl World {
     /// Notes for each standby if the host of its leader accepts connections.
     pub(super) fn listen(&mut self) {
-        if self.store.settings.failure_timeout.is_zero() {
+        if self.store.settings.failover.failure_timeout.is_zero() {
             return;
         }
         for name in self.names().iter() {
             let node = &self.nodes[name];
             let Some(daemon) = &node.daemon else { continue };
-            let key = daemon.view.as_ref().and_then(|view| view.leader.as_ref()).map(|key| &key.name);
+            let key = daemon.store.view.as_ref().and_then(|view| view.leader.as_ref()).map(|key| &key.name);
             let other = key.filter(|leader| *leader != name);
-            let leader = other.or(daemon.silence.as_ref().map(|silence| &silence.leader)).cloned();
+            let leader = other.or(daemon.members.silence.as_ref().map(|silence| &silence.leader)).cloned();
             let stands = node.stopped.host.is_some() || node.stopped.daemon.is_some();
-            let heard = |leader: &NodeName| !node.mishears && self.accepts(name, leader);
+            let heard = |leader: &NodeName| !node.faults.mishears && self.accepts(name, leader);
             let silent = leader.filter(|leader| !stands && !node.server.writable() && !heard(leader));
-            if silent.is_none() && daemon.silence.is_none() {
+            if silent.is_none() && daemon.members.silence.is_none() {
                 continue;
             }
             let local = self.clock(name);
-            let before = self.daemon(name).silence.take();
-            self.daemon(name).silence = silent.map(|leader| {
+            let before = self.daemon(name).members.silence.take();
+            self.daemon(name).members.silence = silent.map(|leader| {
                 let since =
                     before.filter(|before| before.leader == leader).map_or(local, |before| before.since);
                 LeaderSilence { leader, since }
@@ -68,12 +68,13 @@ impl World {
         let is_blind = |node: &SimNode| {
             let stopped = &node.stopped;
             let stands = stopped.daemon.or(stopped.main_loop).is_some() || stopped.host.is_some();
-            node.server.by_hand.is_some() && (stands || node.daemon.is_none() || !node.server.answers())
+            node.server.commits.names_by_hand.is_some()
+                && (stands || node.daemon.is_none() || !node.server.answers())
         };
         let blind: Vec<NodeName> =
             self.nodes.values().filter(|node| is_blind(node)).map(|node| node.name.clone()).collect();
         for name in blind {
-            self.node(&name).server.by_hand = Some(self.now);
+            self.node(&name).server.commits.names_by_hand = Some(self.now);
         }
     }
 
@@ -81,8 +82,8 @@ impl World {
     /// daemon had no time to notice. No program can prevent this (F132).
     pub(super) fn has_unnoticed_list(&self, name: &NodeName) -> bool {
         let server = &self.nodes[name].server;
-        let is_recent = server.by_hand.is_some_and(|since| self.now.since(since) <= NOTICED);
-        is_recent && self.replaced.may_run(server.epoch, self.now)
+        let is_recent = server.commits.names_by_hand.is_some_and(|since| self.now.since(since) <= NOTICED);
+        is_recent && self.checks.replaced.may_run(server.writes.epoch, self.now)
     }
 
     /// An injected fault: a standby replicates from the replaced leader again.
@@ -90,10 +91,10 @@ impl World {
         let old = self
             .nodes
             .values()
-            .find(|node| self.replaced.0.contains_key(&node.server.epoch.unwrap_or_default()));
+            .find(|node| self.checks.replaced.0.contains_key(&node.server.writes.epoch.unwrap_or_default()));
         let Some(old) = old.map(|node| node.name.clone()).filter(|old| old != name) else { return };
         let upstream = Upstream { member: Some(old.clone()), host: old.to_string(), port: 5432, slot: None };
-        self.node(name).server.upstream = Some(upstream);
+        self.node(name).server.standby.upstream = Some(upstream);
     }
 
     /// Deletes the leader key, if it and the sync record are still as the node saw them.
@@ -104,18 +105,18 @@ impl World {
         sync: Option<&Versioned<SyncState>>,
     ) -> Result<(), String> {
         let known = self.asks(name, true)?;
-        let found = self.store.sync.as_ref().map(|sync| sync.revision);
+        let found = self.store.records.sync.as_ref().map(|sync| sync.revision);
         let same = sync.is_none_or(|sync| found == Some(sync.revision))
             || self.planted == Some(InjectedBug::RecordNotCompared);
-        if self.store.leader.as_ref() != Some(leader) || !same {
+        if self.store.records.leader.as_ref() != Some(leader) || !same {
             return Err("another node changed the records".to_owned());
         }
-        self.store.leader = None;
+        self.store.records.leader = None;
         let revision = self.store.commit();
         // A fenced leader must have stopped already, so only a silent one may still run.
         if sync.is_some() {
-            self.store.sync.iter_mut().for_each(|sync| sync.revision = revision);
-            self.replaced.0.insert(leader.epoch, self.now + self.store.longest());
+            self.store.records.sync.iter_mut().for_each(|sync| sync.revision = revision);
+            self.checks.replaced.0.insert(leader.epoch, self.now + self.store.longest());
         }
         if known { Ok(()) } else { Err("the store did not answer in time".to_owned()) }
     }

@@ -102,7 +102,7 @@ impl World {
     /// Publishes the slots that the leader keeps, and the positions of permanent slots. Positions
     /// of member slots are left out, so that transcripts stay short.
     pub(super) fn publish_slots(&mut self, name: &NodeName) -> bool {
-        let permanent = &self.store.settings.slots;
+        let permanent = &self.store.settings.slots.permanent;
         let here = &self.nodes[name].server.slots;
         let meant = |slot: &&ReplicationSlot| match permanent.get(&slot.name) {
             Some(PermanentSlot::Physical { .. }) => slot.physical,
@@ -114,24 +114,27 @@ impl World {
         let whole =
             whole.iter().filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?)));
         let lost = lost.iter().filter(|slot| !slot.physical).map(|slot| slot.name.clone());
-        let mut status =
-            StatusRecord { slots: whole.collect(), lost_slots: lost.collect(), ..self.store.status.clone() };
+        let mut status = StatusRecord {
+            slots: whole.collect(),
+            lost_slots: lost.collect(),
+            ..self.store.records.status.clone()
+        };
         if let Some(daemon) = &self.nodes[name].daemon
-            && let Some(view) = &daemon.view
+            && let Some(view) = &daemon.store.view
         {
             let here = |slot: &str| here.contains_key(slot);
             inherit_logical_slots(&mut status, &self.store.settings, &daemon.memory, &view.status, here);
         }
         let now = self.clock(name);
-        let keep = self.store.settings.member_slots_ttl;
+        let keep = self.store.settings.slots.member_ttl;
         let seen = self.nodes[name].daemon.iter().flat_map(|daemon| &daemon.memory.slots.members_last_seen);
         let kept =
             seen.filter(|(_, at)| now.since(**at) <= keep).map(|(slot, _)| Cow::Borrowed(slot.as_str()));
-        let members = self.store.members.keys().map(|member| slot_name(member.as_str()));
+        let members = self.store.records.members.keys().map(|member| slot_name(member.as_str()));
         let retain = kept.chain(members).chain([slot_name(name.as_str())]);
         status.retain_slots = retain.map(Cow::into_owned).collect();
-        let news = self.store.status != status;
-        self.store.status = status;
+        let news = self.store.records.status != status;
+        self.store.records.status = status;
         news
     }
 
@@ -140,11 +143,11 @@ impl World {
     pub(super) fn slots_setting(&mut self, key: &str, value: &str) -> CommandResult {
         let settings = Arc::make_mut(&mut self.store.settings);
         if key == "ignore_slots" {
-            settings.ignore_slots =
+            settings.slots.ignored =
                 vec![SlotMatcher { name: Some(value.to_owned()), ..SlotMatcher::default() }];
             return Ok(());
         }
-        settings.slots.clear();
+        settings.slots.permanent.clear();
         for slot in value.split(',').filter(|slot| !slot.is_empty()) {
             let words: Vec<&str> = slot.split(':').collect();
             let (name, slot) = match words.as_slice() {
@@ -157,7 +160,7 @@ impl World {
                 }
                 _ => return Err("NAME, NAME:DATABASE:PLUGIN, NAME:primary".into()),
             };
-            settings.slots.insert((*name).to_owned(), slot);
+            settings.slots.permanent.insert((*name).to_owned(), slot);
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ impl World {
         let wake = self.nodes[name].clock.reaches(ends.map_or(decision.wake, |soft| soft.min(decision.wake)));
         let daemon = self.daemon(name);
         daemon.ended = None;
-        daemon.wake = wake.min(now + PULSE).max(now + Duration::from_millis(1));
+        daemon.cycle.wake = wake.min(now + PULSE).max(now + Duration::from_millis(1));
         daemon.memory = std::mem::take(&mut decision.memory);
         self.mark_cycle(name, &seen, &decision);
         let mut done: Vec<String> = Vec::new();
@@ -49,14 +49,14 @@ impl World {
             let outcome = self.step(name, step);
             self.check_step(name, step, outcome.is_err());
             match outcome {
-                Ok(()) if self.mute => {}
+                Ok(()) if self.transcript.mute => {}
                 Ok(()) => done.push(step.to_string()),
                 Err(why) => {
-                    if !self.mute {
+                    if !self.transcript.mute {
                         done.push(format!("{step} FAILED: {why}"));
                     }
                     if let Some(daemon) = &mut self.node(name).daemon {
-                        daemon.wake = daemon.wake.min(now + Duration::from_millis(200));
+                        daemon.cycle.wake = daemon.cycle.wake.min(now + Duration::from_millis(200));
                     }
                     break;
                 }
@@ -83,20 +83,20 @@ impl World {
         // Show questions only once, with their reason.
         let silent = decision.steps.iter().all(only_asks);
         if let Some(daemon) = &mut self.node(name).daemon {
-            let same = daemon.last.as_ref() == Some(&decision.because);
+            let same = daemon.cycle.reason.as_ref() == Some(&decision.because);
             if !same {
-                daemon.last = Some(decision.because.clone());
+                daemon.cycle.reason = Some(decision.because.clone());
             }
             if silent && (same || matches!(decision.because, Reason::Busy(_))) {
                 return;
             }
         }
         let kind = std::mem::discriminant(&decision.because);
-        if !self.quiet && !self.kinds_shown.contains(&kind) {
-            self.kinds_shown.push(kind);
-            self.shown.insert(variant(&decision.because));
+        if !self.transcript.quiet && !self.transcript.reason_kinds.contains(&kind) {
+            self.transcript.reason_kinds.push(kind);
+            self.transcript.reasons.insert(variant(&decision.because));
         }
-        if self.mute {
+        if self.transcript.mute {
             return;
         }
         let because = decision.because.to_string();
@@ -110,7 +110,7 @@ impl World {
         if fate == WriteDelivery::Lost {
             return Err("the store does not answer".to_owned());
         }
-        if puts && self.store.full {
+        if puts && self.store.faults.full {
             self.hit("F85");
             return Err("the store has no space left".to_owned());
         }
@@ -120,11 +120,11 @@ impl World {
     pub(super) fn soon(&mut self, name: &NodeName) {
         let soon = self.now + SOON;
         let daemon = self.daemon(name);
-        daemon.wake = daemon.wake.min(soon);
+        daemon.cycle.wake = daemon.cycle.wake.min(soon);
     }
 
     pub(super) fn step(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
-        if self.planted == Some(InjectedBug::StepsIgnored) && !self.quiet {
+        if self.planted == Some(InjectedBug::StepsIgnored) && !self.transcript.quiet {
             self.soon(name);
             return Ok(());
         }
@@ -151,13 +151,13 @@ impl World {
             Step::ReadLineage(of) => {
                 let at = self.now + ANSWER;
                 let daemon = self.daemon(name);
-                let epoch = daemon.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
-                daemon.history_due = epoch.map(|epoch| (at, of.clone(), epoch));
+                let epoch = daemon.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
+                daemon.members.history_due = epoch.map(|epoch| (at, of.clone(), epoch));
             }
             Step::Follow(upstream) => {
                 let local = self.clock(name);
-                self.node(name).server.upstream.clone_from(upstream);
-                if let Some(called) = &mut self.daemon(name).summons {
+                self.node(name).server.standby.upstream.clone_from(upstream);
+                if let Some(called) = &mut self.daemon(name).members.detach_request {
                     called.turned = upstream.is_none().then_some(local);
                 }
                 self.soon(name);
@@ -203,11 +203,11 @@ impl World {
         let known = self.asks(name, true)?;
         match step {
             Step::ClaimInitialize => {
-                let own = self.store.claim.as_ref() == Some(name);
-                match self.store.initialize {
+                let own = self.store.records.claim.as_ref() == Some(name);
+                match self.store.records.initialize {
                     Initialize::Absent => {
-                        self.store.initialize = Initialize::Running;
-                        self.store.claim = Some(name.clone());
+                        self.store.records.initialize = Initialize::Running;
+                        self.store.records.claim = Some(name.clone());
                     }
                     Initialize::Running if own => {}
                     _ => return Err("another node is creating the cluster".into()),
@@ -215,23 +215,25 @@ impl World {
             }
             Step::WriteInitialize(id) => self.write_initialize(*id)?,
             Step::GiveUpInitialize => {
-                if self.store.initialize == Initialize::Running && self.store.claim.as_ref() == Some(name) {
-                    self.store.initialize = Initialize::Absent;
-                    self.store.claim = None;
+                if self.store.records.initialize == Initialize::Running
+                    && self.store.records.claim.as_ref() == Some(name)
+                {
+                    self.store.records.initialize = Initialize::Absent;
+                    self.store.records.claim = None;
                 }
             }
             Step::RestoreConfig => {
                 let revision = self.store.commit();
-                self.store.config = Some(revision);
+                self.store.records.config = Some(revision);
             }
             Step::ClearFailover { revision } => {
-                if self.store.failover.as_ref().is_some_and(|found| found.revision == *revision) {
-                    self.store.failover = None;
+                if self.store.records.failover.as_ref().is_some_and(|found| found.revision == *revision) {
+                    self.store.records.failover = None;
                 }
             }
             _ => {
-                let held = self.daemon(name).held.map(|held| held.epoch);
-                if self.store.leader.as_ref().is_none_or(|leader| Some(leader.epoch) != held) {
+                let held = self.daemon(name).lease.held.map(|held| held.epoch);
+                if self.store.records.leader.as_ref().is_none_or(|leader| Some(leader.epoch) != held) {
                     return Err("another node leads: the history is its own to write".into());
                 }
                 self.write_history(name);
@@ -242,13 +244,13 @@ impl World {
     }
 
     pub(super) fn write_initialize(&mut self, id: SystemId) -> Result<(), String> {
-        if let Initialize::Done(other) = self.store.initialize
+        if let Initialize::Done(other) = self.store.records.initialize
             && other != id
             && self.planted != Some(InjectedBug::InitializeRewritten)
         {
             return Err("the cluster was initialised with another system identifier".into());
         }
-        self.store.initialize = Initialize::Done(id);
+        self.store.records.initialize = Initialize::Done(id);
         self.store.identities.push(id);
         Ok(())
     }
@@ -268,14 +270,14 @@ impl World {
         if let Some(last) = rows.last().filter(|last| last.timeline.0 < before).cloned() {
             rows.push(HistoryRow { timeline: Timeline(before), ..last });
         }
-        self.store.history = Some(rows);
+        self.store.records.history = Some(rows);
     }
 
     /// Claims another timeline in the same epoch.
     fn claim(&mut self, name: &NodeName, claim: TimelineClaim) -> Result<(), String> {
         let known = self.asks(name, true)?;
-        let held = self.daemon(name).held.map(|held| held.epoch);
-        let ours = self.store.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == held);
+        let held = self.daemon(name).lease.held.map(|held| held.epoch);
+        let ours = self.store.records.leader.as_ref().is_some_and(|leader| Some(leader.epoch) == held);
         if !ours || !self.store.reclaim(claim) {
             return Err("another node leads, or has claimed a timeline since".to_owned());
         }
@@ -290,10 +292,11 @@ impl World {
             self.release(name, *position);
             return Ok(());
         }
-        let session = self.daemon(name).session.filter(|session| self.store.sessions.contains_key(session));
+        let session =
+            self.daemon(name).lease.session.filter(|session| self.store.leases.expiry.contains_key(session));
         let until = now + self.store_span(ttl);
         let session = session.unwrap_or_else(|| self.store.open(until, ttl));
-        self.daemon(name).session = Some(session);
+        self.daemon(name).lease.session = Some(session);
         let got = match step {
             Step::Adopt { revision } => {
                 self.store.adopt(name, session, *revision).ok_or("the key does not name this node any more")
@@ -311,15 +314,15 @@ impl World {
             return Err("the store did not answer in time: nobody knows whether it was done".to_owned());
         }
         let held = authority(ttl, local, epoch, revision);
-        self.daemon(name).held = Some(held);
-        self.daemon(name).given_up = None;
+        self.daemon(name).lease.held = Some(held);
+        self.daemon(name).lease.given_up = None;
         self.outlives(name);
         let server = &mut self.node(name).server;
-        server.by_people = false;
+        server.writes.started_by_operator = false;
         if server.writable() {
-            server.epoch = Some(epoch);
+            server.writes.epoch = Some(epoch);
         }
-        self.daemon(name).sync.leader_key_written(held.revision);
+        self.daemon(name).store.sync.leader_key_written(held.revision);
         self.tell_fencer(name, local, held.hard);
         self.soon(name);
         Ok(())
@@ -327,12 +330,12 @@ impl World {
 
     /// Takes the leader key. Each epoch must be higher than the last one (S5).
     fn acquire(&mut self, name: &NodeName, session: i64, claim: TimelineClaim) -> Option<(Epoch, Revision)> {
-        let last = self.store.epoch;
+        let last = self.store.records.epoch;
         let (mut epoch, revision) = self.store.acquire(name, session, claim)?;
         if let (Some(InjectedBug::EpochReused), Some(last), Some(leader)) =
-            (self.planted, last, &mut self.store.leader)
+            (self.planted, last, &mut self.store.records.leader)
         {
-            (epoch, leader.epoch, self.store.epoch) = (last, last, Some(last));
+            (epoch, leader.epoch, self.store.records.epoch) = (last, last, Some(last));
         }
         if last.is_some_and(|last| last >= epoch) {
             self.broken(format!("{name} leads in epoch {}, which is not a new one", epoch.0));
@@ -341,24 +344,24 @@ impl World {
     }
 
     pub(super) fn release(&mut self, name: &NodeName, position: Option<Lsn>) {
-        let held = self.daemon(name).held.take();
-        self.daemon(name).released = held.map(|held| held.epoch);
+        let held = self.daemon(name).lease.held.take();
+        self.daemon(name).lease.released = held.map(|held| held.epoch);
         let process = self.nodes[name].server.process;
         let writable = self.nodes[name].server.writable();
         let paused = self.daemon(name).settings.pause;
         if writable && !paused {
             self.broken(format!("{name} let the lease go while its server takes writes ({process:?})"));
         }
-        if let (Some(held), Some(leader)) = (held, &self.store.leader)
+        if let (Some(held), Some(leader)) = (held, &self.store.records.leader)
             && leader.epoch == held.epoch
         {
-            self.store.leader = None;
+            self.store.records.leader = None;
             if held.revision.0 == held.epoch.0 {
-                self.store.voters.clear();
+                self.store.records.voters.clear();
             }
             self.give_promises_back(name);
             if position.is_some() {
-                self.store.status.optime = position;
+                self.store.records.status.optime = position;
             }
             self.store.commit();
         }
@@ -372,27 +375,29 @@ impl World {
             let after = if linked && !silent { ANSWER + self.jitter(30) } else { PATIENCE };
             let (now, at) = (self.clock(name), self.now + after);
             let daemon = self.daemon(name);
-            if daemon.peers.get(who).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
+            if daemon.members.peers.get(who).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
                 continue;
             }
-            Arc::make_mut(&mut daemon.peers)
+            Arc::make_mut(&mut daemon.members.peers)
                 .insert(who.clone(), Peer { asked: now, answer: PeerReply::Waiting });
-            daemon.answers_due.push((at, who.clone()));
+            daemon.members.answers_due.push((at, who.clone()));
         }
     }
 
     /// Asks members directly to stop replicating from the old leader, and for their status.
     fn summon(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
-        let Some(held) = self.daemon(name).held else { return };
+        let Some(held) = self.daemon(name).lease.held else { return };
         let now = self.now;
         for who in names {
             let (at, passes) = (self.clock(who), self.passes(Traffic::Rest, name, who));
             let node = self.node(who);
             if let Some(daemon) = node.daemon.as_mut().filter(|_| passes && node.stopped.daemon.is_none()) {
-                let before = daemon.summons.as_ref().filter(|before| before.epoch == held.epoch);
+                let before =
+                    daemon.members.detach_request.as_ref().filter(|before| before.epoch == held.epoch);
                 let turned = before.and_then(|before| before.turned);
-                daemon.summons = Some(DetachRequest { leader: name.clone(), epoch: held.epoch, at, turned });
-                daemon.wake = now;
+                daemon.members.detach_request =
+                    Some(DetachRequest { leader: name.clone(), epoch: held.epoch, at, turned });
+                daemon.cycle.wake = now;
             }
         }
         self.ask(name, names);
@@ -405,7 +410,7 @@ impl World {
         let (now, asked) = (self.now, self.clock(name));
         if let Some(daemon) = &mut self.node(name).daemon {
             daemon.requests.push(coordinator::OperatorRequest { id, asked, wish });
-            daemon.wake = now;
+            daemon.cycle.wake = now;
         }
     }
 }

@@ -32,14 +32,16 @@ impl World {
     /// position.
     fn standbys<'a>(&'a self, of: &'a NodeName) -> impl Iterator<Item = (usize, &'a NodeName, Option<Lsn>)> {
         let from = |server: &SimServer| {
-            server.upstream.as_ref().is_some_and(|upstream| upstream.member.as_ref() == Some(of))
+            server.standby.upstream.as_ref().is_some_and(|upstream| upstream.member.as_ref() == Some(of))
         };
-        let streams =
-            move |node: &SimNode| node.server.streaming && node.stopped.host.is_none() && from(&node.server);
+        let streams = move |node: &SimNode| {
+            node.server.standby.streaming && node.stopped.host.is_none() && from(&node.server)
+        };
         let standbys = self.nodes.values().enumerate().filter(move |(_, node)| streams(node));
         standbys.map(|(pid, node)| {
             let server = &node.server;
-            let end = server.dir.as_ref().map(|dir| Lsn(dir.wal.end.saturating_sub(server.slack)));
+            let end =
+                server.dir.as_ref().map(|dir| Lsn(dir.wal.end.saturating_sub(server.standby.flush_lag)));
             (pid, &node.name, end)
         })
     }
@@ -55,7 +57,7 @@ impl World {
             slot: Some(slot_name(standby.as_str()).into_owned()),
         };
         let mut senders: Vec<WalSender> = self.standbys(name).map(of).collect();
-        if let Some(stranger) = &self.nodes[name].server.stranger {
+        if let Some(stranger) = &self.nodes[name].server.faults.foreign_sender {
             let flushed = self.nodes[name].server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
             let name = stranger.clone();
             senders.push(WalSender {
@@ -72,7 +74,7 @@ impl World {
 
     /// Applies an injected fault that hides the sync record from a standby.
     pub(super) fn forget(&self, seen: &mut coordinator::Observation) {
-        let fault = self.planted.filter(|_| !self.quiet && !seen.is_primary());
+        let fault = self.planted.filter(|_| !self.transcript.quiet && !seen.is_primary());
         let forgets = matches!(fault, Some(InjectedBug::RecordForgotten | InjectedBug::QuorumForgotten));
         if let Some(view) = seen.store.view.as_mut().filter(|_| forgets)
             && let Some(sync) = &mut std::sync::Arc::make_mut(view).sync
@@ -89,14 +91,14 @@ impl World {
         if let Step::SetNames(text) = step {
             let now = self.now;
             let server = &mut self.node(name).server;
-            let old = std::mem::replace(&mut server.names, SimStandbyNames::new(text.clone()));
-            server.by_hand = None;
-            server.stragglers.push((now + STRAGGLER, old));
+            let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
+            server.commits.names_by_hand = None;
+            server.commits.older_names.push((now + STRAGGLER, old));
             self.soon(name);
             return Ok(());
         }
         let mut asked = self.asks(name, true);
-        if asked.is_ok() && std::mem::take(&mut self.store.mutes_write) {
+        if asked.is_ok() && std::mem::take(&mut self.store.faults.mutes_write) {
             asked = if self.chances.roll(RandomPurpose::Net, 2) == 0 {
                 Ok(false)
             } else {
@@ -114,19 +116,21 @@ impl World {
                 self.arrives_later(sync.clone(), *guard);
             }
         }
-        let (known, before) = (asked?, self.daemon(name).sync);
-        let found = self.store.sync.as_ref().map(|sync| sync.revision);
+        let (known, before) = (asked?, self.daemon(name).store.sync);
+        let found = self.store.records.sync.as_ref().map(|sync| sync.revision);
         match step {
             Step::WriteSync { sync, guard } if found == *guard => {
                 let revision = self.store.commit();
-                self.store.sync = Some(Versioned { value: sync.clone(), revision });
+                self.store.records.sync = Some(Versioned { value: sync.clone(), revision });
                 self.store.sync_is_old = false;
-                self.daemon(name).sync = SyncWrites { written: Some(revision), ..SyncWrites::default() };
+                self.daemon(name).store.sync =
+                    SyncWrites { written: Some(revision), ..SyncWrites::default() };
             }
             Step::DeleteSync { guard } if found == Some(*guard) => {
-                self.store.sync = None;
+                self.store.records.sync = None;
                 let revision = self.store.commit();
-                self.daemon(name).sync = SyncWrites { written: Some(revision), ..SyncWrites::default() };
+                self.daemon(name).store.sync =
+                    SyncWrites { written: Some(revision), ..SyncWrites::default() };
             }
             Step::WriteSync { .. } | Step::DeleteSync { .. } if known => return self.refuse(name),
             Step::WriteSync { .. } | Step::DeleteSync { .. } => {}
@@ -134,7 +138,7 @@ impl World {
         }
         if !known {
             // The write succeeded, but the answer was lost.
-            self.daemon(name).sync = before;
+            self.daemon(name).store.sync = before;
             self.doubt(name, replaces);
             return Err("the store did not answer in time".to_owned());
         }
@@ -144,17 +148,19 @@ impl World {
     /// A request without an answer can still be on its way.
     fn arrives_later(&mut self, sync: SyncState, guard: Option<Revision>) {
         let due = self.now + Duration::from_millis(self.chances.roll(RandomPurpose::Net, DELAYED));
-        self.store.delayed = Some((due, sync, guard));
+        self.store.faults.delayed = Some((due, sync, guard));
     }
 
     /// Executes a delayed write of the sync record, if nothing has replaced the record since.
     pub(super) fn delayed_write(&mut self) {
         let now = self.now;
-        let Some((_, sync, guard)) = self.store.delayed.take_if(|(due, ..)| *due <= now) else { return };
-        let found = self.store.sync.as_ref().map(|sync| sync.revision);
+        let Some((_, sync, guard)) = self.store.faults.delayed.take_if(|(due, ..)| *due <= now) else {
+            return;
+        };
+        let found = self.store.records.sync.as_ref().map(|sync| sync.revision);
         if self.store.up && (found == guard || self.planted == Some(InjectedBug::GuardIgnored)) {
             let revision = self.store.commit();
-            self.store.sync = Some(Versioned { value: sync, revision });
+            self.store.records.sync = Some(Versioned { value: sync, revision });
             self.store.sync_is_old = false;
         }
     }
@@ -163,36 +169,36 @@ impl World {
     pub(super) fn standby_list(&mut self, name: &NodeName) {
         let settings = self.store.settings.clone();
         let server = &mut self.node(name).server;
-        server.names = SimStandbyNames::new(standby_names::of_standby(&settings).unwrap_or_default());
-        server.stragglers.clear();
-        server.waiting.clear();
+        server.commits.names = SimStandbyNames::new(standby_names::of_standby(&settings).unwrap_or_default());
+        server.commits.older_names.clear();
+        server.commits.waiting.clear();
     }
 
     /// Rejects a write because the sync record has changed.
     fn refuse(&mut self, name: &NodeName) -> Result<(), String> {
         let at = Revision(self.store.revision);
-        let sync = &mut self.daemon(name).sync;
+        let sync = &mut self.daemon(name).store.sync;
         (sync.doubtful, sync.refused) = (false, Some(at));
         Err("another node changed the record".to_owned())
     }
 
     /// Marks the result of the last write as unknown.
     fn doubt(&mut self, name: &NodeName, replaces: Revision) {
-        let sync = &mut self.daemon(name).sync;
+        let sync = &mut self.daemon(name).store.sync;
         (sync.doubtful, sync.replaces) = (true, replaces);
     }
 
     /// Ends the WAL sender of a foreign server.
     pub(super) fn evict(&mut self, name: &NodeName, pids: &[i32]) {
         if pids.contains(&STRANGER) {
-            self.node(name).server.stranger = None;
+            self.node(name).server.faults.foreign_sender = None;
             self.hit("F133");
         }
     }
 
     /// Writes a commit. The client gets an answer when enough standbys have it.
     pub(super) fn commit(&mut self, name: &NodeName, wal: Wal) {
-        self.node(name).server.waiting.push(wal);
+        self.node(name).server.commits.waiting.push(wal);
         self.pump();
         self.acknowledge();
     }
@@ -200,26 +206,29 @@ impl World {
     /// Acknowledges commits that no longer have to wait, according to any list that a process may
     /// still use.
     pub(super) fn acknowledge(&mut self) {
-        if self.nodes.values().all(|node| node.server.waiting.is_empty()) {
+        if self.nodes.values().all(|node| node.server.commits.waiting.is_empty()) {
             return;
         }
         let now = self.now;
         for name in self.names().iter() {
-            if self.nodes[name].server.stragglers.iter().any(|(until, _)| *until <= now) {
-                self.node(name).server.stragglers.retain(|(until, _)| *until > now);
+            if self.nodes[name].server.commits.older_names.iter().any(|(until, _)| *until <= now) {
+                self.node(name).server.commits.older_names.retain(|(until, _)| *until > now);
             }
             let server = &self.nodes[name].server;
-            if server.waiting.is_empty() || !server.writable() || self.nodes[name].stopped.host.is_some() {
+            if server.commits.waiting.is_empty()
+                || !server.writable()
+                || self.nodes[name].stopped.host.is_some()
+            {
                 continue;
             }
             let ignored = self.commits_skip_standbys();
-            let older = server.stragglers.iter().map(|(_, list)| list);
+            let older = server.commits.older_names.iter().map(|(_, list)| list);
             let lists: Vec<&RequiredAcks<String>> =
-                older.chain([&server.names]).map(|list| &list.wait).collect();
+                older.chain([&server.commits.names]).map(|list| &list.wait).collect();
             let known: Vec<(&str, Option<Lsn>)> =
                 self.standbys(name).map(|(_, standby, flushed)| (standby.as_str(), flushed)).collect();
             // The foreign server reports that it has all WAL.
-            let stranger = server.stranger.as_deref();
+            let stranger = server.faults.foreign_sender.as_deref();
             let all = server.dir.as_ref().map(|dir| Lsn(dir.wal.end));
             let has = |standby: &String, wal: &Wal, strangers: bool| {
                 let mut able =
@@ -236,22 +245,27 @@ impl World {
                         }
                     })
             };
-            if !server.waiting.iter().any(|wal| enough(wal, true)) {
+            if !server.commits.waiting.iter().any(|wal| enough(wal, true)) {
                 continue;
             }
-            let (done, waiting) = server.waiting.clone().into_iter().partition(|wal| enough(wal, true));
+            let (done, waiting) =
+                server.commits.waiting.clone().into_iter().partition(|wal| enough(wal, true));
             let done: Vec<Wal> = done;
             // Do not protect commits that only a foreign server acknowledged (F133), or that passed
             // because of a list that the operator set (F132).
             let kept: Vec<bool> = done
                 .iter()
-                .map(|wal| enough(wal, false) && server.by_hand.is_none() && !server.beyond)
+                .map(|wal| {
+                    enough(wal, false) && server.commits.names_by_hand.is_none() && !server.writes.beyond
+                })
                 .collect();
-            self.node(name).server.waiting = waiting;
-            let waits =
-                !matches!(self.nodes[name].server.names.wait, RequiredAcks::Nobody | RequiredAcks::Foreign);
-            let promises = self.store.settings.synchronous_mode != SynchronousMode::Off
-                && self.store.sync.as_ref().is_some_and(|sync| {
+            self.node(name).server.commits.waiting = waiting;
+            let waits = !matches!(
+                self.nodes[name].server.commits.names.wait,
+                RequiredAcks::Nobody | RequiredAcks::Foreign
+            );
+            let promises = self.store.settings.synchronous.mode != SynchronousMode::Off
+                && self.store.records.sync.as_ref().is_some_and(|sync| {
                     let leader = sync.value.leader.as_deref();
                     // A node that was disconnected before synchronous mode was switched on does not
                     // know the mode.
@@ -267,15 +281,15 @@ impl World {
     pub(super) fn synchronous_setting(&mut self, key: &str, value: &str) -> CommandResult {
         let settings = std::sync::Arc::make_mut(&mut self.store.settings);
         match (key, value) {
-            ("synchronous_mode", "on") => settings.synchronous_mode = SynchronousMode::On,
-            ("synchronous_mode", "quorum") => settings.synchronous_mode = SynchronousMode::Quorum,
-            ("synchronous_mode", "off") => settings.synchronous_mode = SynchronousMode::Off,
-            ("synchronous_mode_strict", _) => settings.synchronous_mode_strict = value == "true",
+            ("synchronous_mode", "on") => settings.synchronous.mode = SynchronousMode::On,
+            ("synchronous_mode", "quorum") => settings.synchronous.mode = SynchronousMode::Quorum,
+            ("synchronous_mode", "off") => settings.synchronous.mode = SynchronousMode::Off,
+            ("synchronous_mode_strict", _) => settings.synchronous.strict = value == "true",
             ("maximum_lag_on_syncnode", _) => {
-                settings.maximum_lag_on_syncnode = Some(super::script::position(value)?);
+                settings.synchronous.maximum_lag = Some(super::script::position(value)?);
             }
             ("synchronous_node_count", _) => {
-                settings.synchronous_node_count = value.parse().map_err(|_| "no number".to_owned())?;
+                settings.synchronous.node_count = value.parse().map_err(|_| "no number".to_owned())?;
             }
             _ => return Err("unknown setting".into()),
         }
@@ -284,7 +298,7 @@ impl World {
 
     /// Handles `expect sync n2 n3`: compares the standbys in the sync record.
     pub(super) fn synchronous_are(&self, wanted: &[&str]) -> bool {
-        let found: Vec<String> = match &self.store.sync {
+        let found: Vec<String> = match &self.store.records.sync {
             Some(Versioned { value: SyncState { standbys, .. }, .. }) => standbys.iter().cloned().collect(),
             None => return wanted == ["none"],
         };

@@ -25,7 +25,7 @@ impl World {
 
     fn aimed(&self, aim: &str) -> Option<NodeName> {
         if aim == "leader" {
-            return self.store.leader.as_ref().map(|leader| leader.name.clone());
+            return self.store.records.leader.as_ref().map(|leader| leader.name.clone());
         }
         let works = |node: &&super::node::SimNode| {
             let job = node.daemon.as_ref().and_then(|daemon| daemon.job.as_ref());

@@ -32,10 +32,10 @@ fn play(text: &str) -> World {
     let mut world = World::new(None);
     let outcome = script::run(text, &mut world);
     if let Err(why) = outcome {
-        world.violations.push(why);
+        world.outcome.violations.push(why);
     }
-    world.quiet = true;
-    if world.stays.is_none() && world.violations.is_empty() {
+    world.transcript.quiet = true;
+    if world.checks.stays.is_none() && world.outcome.violations.is_empty() {
         world.converge(Duration::from_secs(120));
     }
     world
@@ -52,10 +52,11 @@ fn every_scenario_reads_as_written() {
         let text = std::fs::read_to_string(&path).expect("a readable scenario");
         let (plot, expected) = script::split(&text);
         let world = play(plot);
-        let transcript: String = world.log.iter().map(|line| format!("{}\n", line.trim_end())).collect();
+        let transcript: String =
+            world.transcript.lines.iter().map(|line| format!("{}\n", line.trim_end())).collect();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if !world.violations.is_empty() {
-            wrong.push(format!("{name}: {:#?}\n{transcript}", world.violations));
+        if !world.outcome.violations.is_empty() {
+            wrong.push(format!("{name}: {:#?}\n{transcript}", world.outcome.violations));
         }
         if transcript != expected {
             if blessing() {
@@ -78,7 +79,7 @@ fn shown() -> &'static BTreeMap<String, Vec<String>> {
         for path in files() {
             let text = std::fs::read_to_string(&path).expect("a readable scenario");
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-            for reason in play(script::split(&text).0).shown {
+            for reason in play(script::split(&text).0).transcript.reasons {
                 shown.entry(reason).or_default().push(name.clone());
             }
         }
@@ -126,12 +127,12 @@ fn the_invariants_hold_under_random_faults() {
         let short: Vec<&str> = plot.lines().take(5).collect();
         let plot = if one.is_some() { plot.clone() } else { short.join("\n") };
         if one.is_some() {
-            println!("{plot}\n----\n{}", world.log.join("\n"));
+            println!("{plot}\n----\n{}", world.transcript.lines.join("\n"));
         }
-        if !world.violations.is_empty() {
-            let tail = world.log.len().saturating_sub(60);
-            let log = world.log[tail..].join("\n");
-            wrong.push(format!("seed {seed}: {:#?}\n{plot}\n----\n{log}", world.violations));
+        if !world.outcome.violations.is_empty() {
+            let tail = world.transcript.lines.len().saturating_sub(60);
+            let log = world.transcript.lines[tail..].join("\n");
+            wrong.push(format!("seed {seed}: {:#?}\n{plot}\n----\n{log}", world.outcome.violations));
         }
     }
     let first = wrong.first().cloned().unwrap_or_default();
@@ -155,12 +156,12 @@ fn every_checker_fires() {
             let mut world = World::new(None);
             world.planted = planted;
             if let Err(why) = script::run(&plot, &mut world) {
-                world.violations.push(why);
+                world.outcome.violations.push(why);
             }
-            if world.violations.is_empty() && world.stays.is_none() {
+            if world.outcome.violations.is_empty() && world.checks.stays.is_none() {
                 world.converge(Duration::from_secs(120));
             }
-            world.violations
+            world.outcome.violations
         };
         assert_eq!(broken(None), Vec::<String>::new(), "{fault:?} is not what breaks this script");
         let found = broken(Some(fault));

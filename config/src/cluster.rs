@@ -22,10 +22,44 @@ pub struct ClusterConfig {
     pub loop_wait: Duration,
     /// Timeout for store operations other than renewals (`retry_timeout`).
     pub retry_timeout: Duration,
-    /// The maximum lag of a candidate, in bytes (`maximum_lag_on_failover`).
-    pub maximum_lag_on_failover: u64,
+    /// When a failover happens, and which member may take over.
+    #[serde(flatten)]
+    pub failover: FailoverSettings,
     /// Number of rows in `history`. 0 keeps all (`max_timelines_history`).
     pub max_timelines_history: usize,
+    /// Automatic failover is off, and operators manage the cluster (`pause`).
+    pub pause: bool,
+    /// Replication slots.
+    #[serde(flatten)]
+    pub slots: SlotSettings,
+    /// Synchronous replication.
+    #[serde(flatten)]
+    pub synchronous: SynchronousSettings,
+    /// The leader may continue without the store if a majority of the members agrees
+    /// (`failsafe_mode`).
+    pub failsafe_mode: bool,
+    /// The source of a standby cluster (`standby_cluster`).
+    pub standby_cluster: Option<StandbyCluster>,
+    /// `postgresql.use_pg_rewind`.
+    pub use_pg_rewind: bool,
+    /// Safety settings that cannot be read and have no last valid value. While there are any, the
+    /// node must not become leader.
+    pub unreadable: Vec<String>,
+    /// The document in the store. It may contain passwords, so it is not serialized.
+    #[serde(skip)]
+    pub document: Value,
+    /// The document with wrong values replaced by the last valid ones. Settings without a field
+    /// above are read from here. It is not serialized.
+    #[serde(skip)]
+    pub in_force: Value,
+}
+
+/// When a failover happens, and which member may take over.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FailoverSettings {
+    /// The maximum lag of a candidate, in bytes (`maximum_lag_on_failover`).
+    #[serde(rename = "maximum_lag_on_failover")]
+    pub maximum_lag: u64,
     /// How long a leader may take to start before a failover. Zero: immediate failover
     /// (`primary_start_timeout`).
     pub primary_start_timeout: Duration,
@@ -41,44 +75,41 @@ pub struct ClusterConfig {
     pub failure_timeout: Duration,
     /// Refuse candidates on an older timeline (`check_timeline`).
     pub check_timeline: bool,
-    /// Automatic failover is off, and operators manage the cluster (`pause`).
-    pub pause: bool,
+}
+
+/// Replication slots.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SlotSettings {
     /// How long the slot of a missing member is kept (`member_slots_ttl`).
-    pub member_slots_ttl: Duration,
+    #[serde(rename = "member_slots_ttl")]
+    pub member_ttl: Duration,
+    /// Slots on every node that can become leader, by name (`slots`).
+    #[serde(rename = "slots", default)]
+    pub permanent: BTreeMap<String, PermanentSlot>,
+    /// Slots that matriarch must not drop (`ignore_slots`).
+    #[serde(rename = "ignore_slots", default)]
+    pub ignored: Vec<SlotMatcher>,
+    /// `postgresql.use_slots`.
+    #[serde(rename = "use_slots")]
+    pub enabled: bool,
+}
+
+/// Synchronous replication.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SynchronousSettings {
     /// Which commits wait for standbys (`synchronous_mode`).
-    pub synchronous_mode: SynchronousMode,
+    #[serde(rename = "synchronous_mode")]
+    pub mode: SynchronousMode,
     /// Commits wait even if no standby can confirm them (`synchronous_mode_strict`).
-    pub synchronous_mode_strict: bool,
+    #[serde(rename = "synchronous_mode_strict")]
+    pub strict: bool,
     /// How many standbys must confirm a commit, at least 1 (`synchronous_node_count`).
-    pub synchronous_node_count: usize,
+    #[serde(rename = "synchronous_node_count")]
+    pub node_count: usize,
     /// The maximum lag of a synchronous standby, in bytes. `None`: no limit
     /// (`maximum_lag_on_syncnode`).
-    pub maximum_lag_on_syncnode: Option<u64>,
-    /// The leader may continue without the store if a majority of the members agrees
-    /// (`failsafe_mode`).
-    pub failsafe_mode: bool,
-    /// The source of a standby cluster (`standby_cluster`).
-    pub standby_cluster: Option<StandbyCluster>,
-    /// Slots on every node that can become leader, by name (`slots`).
-    #[serde(default)]
-    pub slots: BTreeMap<String, PermanentSlot>,
-    /// Slots that matriarch must not drop (`ignore_slots`).
-    #[serde(default)]
-    pub ignore_slots: Vec<SlotMatcher>,
-    /// `postgresql.use_pg_rewind`.
-    pub use_pg_rewind: bool,
-    /// `postgresql.use_slots`.
-    pub use_slots: bool,
-    /// Safety settings that cannot be read and have no last valid value. While there are any, the
-    /// node must not become leader.
-    pub unreadable: Vec<String>,
-    /// The document in the store. It may contain passwords, so it is not serialized.
-    #[serde(skip)]
-    pub document: Value,
-    /// The document with wrong values replaced by the last valid ones. Settings without a field
-    /// above are read from here. It is not serialized.
-    #[serde(skip)]
-    pub in_force: Value,
+    #[serde(rename = "maximum_lag_on_syncnode")]
+    pub maximum_lag: Option<u64>,
 }
 
 /// Which commits wait for standbys.
@@ -115,25 +146,31 @@ impl Default for ClusterConfig {
             ttl: Duration::from_secs(30),
             loop_wait: Duration::from_secs(10),
             retry_timeout: Duration::from_secs(10),
-            maximum_lag_on_failover: 1_048_576,
+            failover: FailoverSettings {
+                maximum_lag: 1_048_576,
+                primary_start_timeout: Duration::from_secs(300),
+                primary_stop_timeout: Duration::ZERO,
+                primary_race_backoff: Duration::ZERO,
+                failure_timeout: Duration::from_secs(1),
+                check_timeline: false,
+            },
             max_timelines_history: 0,
-            primary_start_timeout: Duration::from_secs(300),
-            primary_stop_timeout: Duration::ZERO,
-            primary_race_backoff: Duration::ZERO,
-            failure_timeout: Duration::from_secs(1),
-            check_timeline: false,
             pause: false,
-            member_slots_ttl: Duration::from_secs(1800),
-            synchronous_mode: SynchronousMode::Off,
-            synchronous_mode_strict: false,
-            synchronous_node_count: 1,
-            maximum_lag_on_syncnode: None,
+            slots: SlotSettings {
+                member_ttl: Duration::from_secs(1800),
+                permanent: BTreeMap::new(),
+                ignored: Vec::new(),
+                enabled: true,
+            },
+            synchronous: SynchronousSettings {
+                mode: SynchronousMode::Off,
+                strict: false,
+                node_count: 1,
+                maximum_lag: None,
+            },
             failsafe_mode: false,
             standby_cluster: None,
-            slots: BTreeMap::new(),
-            ignore_slots: Vec::new(),
             use_pg_rewind: false,
-            use_slots: true,
             unreadable: Vec::new(),
             document: Value::Object(Map::new()),
             in_force: Value::Object(Map::new()),
@@ -237,36 +274,43 @@ impl ClusterConfig {
             ttl: read::seconds(tree, "ttl").map_or(default.ttl, whole),
             loop_wait: read::seconds(tree, "loop_wait").unwrap_or(default.loop_wait),
             retry_timeout: read::seconds(tree, "retry_timeout").unwrap_or(default.retry_timeout),
-            maximum_lag_on_failover: read::bytes(tree, "maximum_lag_on_failover")
-                .unwrap_or(default.maximum_lag_on_failover),
+            failover: FailoverSettings {
+                maximum_lag: read::bytes(tree, "maximum_lag_on_failover")
+                    .unwrap_or(default.failover.maximum_lag),
+                primary_start_timeout: seconds(
+                    ["primary_start_timeout", "master_start_timeout"],
+                    default.failover.primary_start_timeout,
+                ),
+                primary_stop_timeout: seconds(
+                    ["primary_stop_timeout", "master_stop_timeout"],
+                    default.failover.primary_stop_timeout,
+                ),
+                primary_race_backoff: read::seconds(tree, "primary_race_backoff")
+                    .unwrap_or(default.failover.primary_race_backoff),
+                failure_timeout: read::seconds(tree, "failure_timeout")
+                    .unwrap_or(default.failover.failure_timeout),
+                check_timeline: flag("check_timeline", default.failover.check_timeline),
+            },
             max_timelines_history: history.unwrap_or(default.max_timelines_history),
-            primary_start_timeout: seconds(
-                ["primary_start_timeout", "master_start_timeout"],
-                default.primary_start_timeout,
-            ),
-            primary_stop_timeout: seconds(
-                ["primary_stop_timeout", "master_stop_timeout"],
-                default.primary_stop_timeout,
-            ),
-            primary_race_backoff: read::seconds(tree, "primary_race_backoff")
-                .unwrap_or(default.primary_race_backoff),
-            failure_timeout: read::seconds(tree, "failure_timeout").unwrap_or(default.failure_timeout),
-            check_timeline: flag("check_timeline", default.check_timeline),
             pause: flag("pause", default.pause),
-            member_slots_ttl: read::seconds(tree, "member_slots_ttl").unwrap_or(default.member_slots_ttl),
-            synchronous_mode: synchronous.as_deref().map(synchronous_mode).unwrap_or_default(),
-            synchronous_mode_strict: flag("synchronous_mode_strict", default.synchronous_mode_strict),
-            synchronous_node_count: read::integer(tree, "synchronous_node_count")
-                .and_then(|n| usize::try_from(n).ok())
-                .unwrap_or(default.synchronous_node_count)
-                .max(1),
-            maximum_lag_on_syncnode: read::bytes(tree, "maximum_lag_on_syncnode").filter(|limit| *limit > 0),
+            slots: SlotSettings {
+                member_ttl: read::seconds(tree, "member_slots_ttl").unwrap_or(default.slots.member_ttl),
+                permanent: slots::permanent(tree).0,
+                ignored: slots::ignored(tree).0,
+                enabled: flag("postgresql.use_slots", default.slots.enabled),
+            },
+            synchronous: SynchronousSettings {
+                mode: synchronous.as_deref().map(synchronous_mode).unwrap_or_default(),
+                strict: flag("synchronous_mode_strict", default.synchronous.strict),
+                node_count: read::integer(tree, "synchronous_node_count")
+                    .and_then(|n| usize::try_from(n).ok())
+                    .unwrap_or(default.synchronous.node_count)
+                    .max(1),
+                maximum_lag: read::bytes(tree, "maximum_lag_on_syncnode").filter(|limit| *limit > 0),
+            },
             failsafe_mode: flag("failsafe_mode", default.failsafe_mode),
             standby_cluster: standby::read(tree),
-            slots: slots::permanent(tree).0,
-            ignore_slots: slots::ignored(tree).0,
             use_pg_rewind: flag("postgresql.use_pg_rewind", default.use_pg_rewind),
-            use_slots: flag("postgresql.use_slots", default.use_slots),
             ..default
         }
     }
@@ -276,7 +320,7 @@ impl ClusterConfig {
     #[must_use]
     pub fn default_document(bootstrap_dcs: Option<&Value>, is_embedded: bool) -> Value {
         let mut document = bootstrap_dcs.cloned().filter(Value::is_object).unwrap_or_else(|| json!({}));
-        let is_asynchronous = Self::from_document(&document).0.synchronous_mode == SynchronousMode::Off;
+        let is_asynchronous = Self::from_document(&document).0.synchronous.mode == SynchronousMode::Off;
         // A `loop_wait` or `retry_timeout` of the operator would not fit into the short `ttl`.
         let is_timed = ["loop_wait", "retry_timeout"].iter().any(|key| document.get(key).is_some());
         let ttl = if is_embedded && is_asynchronous && !is_timed { NEW_SHORT_TTL } else { NEW_TTL };

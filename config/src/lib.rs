@@ -62,21 +62,23 @@ pub use crate::ctl::{CtlConfig, NODE_FILE, SECRET_FILE, load_ctl};
 pub use address::{Address, Listen};
 pub use backup::{BackupCommands, BackupConfig, CronSchedule, Repository, backup_folder, pgbackrest_file};
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
-pub use cluster::{ClusterConfig, SynchronousMode};
+pub use cluster::{ClusterConfig, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings};
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;
 pub use environment::process_environment;
 pub use hooks::{Hooks, SmokeTestConfig};
 pub use load::{LoadedConfig, examine, left_open, load, merged, open_files};
 pub use log::{LogConfig, LogFormat, LogLevel, LogType};
-pub use merged_settings::MergedSettings;
+pub use merged_settings::{
+    CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
+};
 pub use name::{BadName, NodeName};
 pub use new_cluster::{NewNode, PASSWORD_FILES, named_address};
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };
 pub use pgbouncer::{NewAddress, PgBouncerConfig};
-pub use postgres::{Credentials, PostgresConfig};
+pub use postgres::{Credentials, PostgresConfFiles, PostgresConfig, PostgresPrograms, PostgresRoles};
 pub use problem::{Problem, Problems, Severity, ValueOrigin};
 pub use program_arguments::{PostgresTool, ToolArguments};
 pub use raft::{RaftConfig, RaftTls};

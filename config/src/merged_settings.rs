@@ -31,35 +31,18 @@ pub struct MergedSettings {
     pub pg_ident: Option<Vec<String>>,
     /// Different settings for each role of the server.
     pub overlays: SettingsByRole,
-    /// Recovery parameters of a standby, without the connection to its upstream.
-    pub recovery_conf: BTreeMap<String, String>,
-    /// Additional recovery parameters for the leader of a standby cluster.
-    pub standby_recovery: BTreeMap<String, String>,
-    /// A former leader may be rewound.
-    pub use_pg_rewind: bool,
+    /// The recovery parameters.
+    pub recovery: RecoverySettings,
+    /// What happens to a data directory that has diverged.
+    pub repair: RepairSettings,
     /// Members replicate through slots.
     pub use_slots: bool,
-    /// Additional arguments for pg_rewind.
-    pub rewind: ToolArguments,
-    /// Additional arguments for pg_basebackup.
-    pub basebackup: ToolArguments,
-    /// Methods to create a replica, in order of preference. Never empty.
-    pub create_replica_methods: Vec<ReplicaMethod>,
-    /// Methods to create the first member of a standby cluster from the other cluster, in order of
-    /// preference. Never empty.
-    pub first_standby_methods: Vec<ReplicaMethod>,
-    /// Commands that run on events (`on_start`, `on_role_change`, …).
-    pub callbacks: BTreeMap<String, String>,
-    /// A command that must succeed before a promotion.
-    pub pre_promote: Option<String>,
-    /// A command that runs before Postgres is stopped.
-    pub before_stop: Option<String>,
+    /// How a new replica gets its data.
+    pub cloning: CloneSettings,
+    /// The operator's own commands.
+    pub commands: OperatorCommands,
     /// Timeout for starting and stopping Postgres.
     pub pg_ctl_timeout: Duration,
-    /// After a failed rewind, the data directory may be moved to the quarantine and cloned again.
-    pub remove_data_directory_on_rewind_failure: bool,
-    /// A diverged data directory may be moved to the quarantine and cloned again.
-    pub remove_data_directory_on_diverged_timelines: bool,
     /// Settings that Patroni does not have. The node's file takes precedence.
     pub matriarch: MatriarchConfig,
     /// What the daemon calls when something happens.
@@ -68,6 +51,51 @@ pub struct MergedSettings {
     pub backup: Option<BackupConfig>,
     /// Warnings about ignored settings.
     pub warnings: Vec<Problem>,
+}
+
+/// The recovery parameters.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RecoverySettings {
+    /// Recovery parameters of a standby, without the connection to its upstream.
+    pub standby: BTreeMap<String, String>,
+    /// Additional recovery parameters for the leader of a standby cluster.
+    pub standby_leader: BTreeMap<String, String>,
+}
+
+/// What happens to a data directory that has diverged.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RepairSettings {
+    /// A former leader may be rewound.
+    pub use_pg_rewind: bool,
+    /// Additional arguments for pg_rewind.
+    pub rewind: ToolArguments,
+    /// After a failed rewind, the data directory may be moved to the quarantine and cloned again.
+    pub remove_data_directory_on_rewind_failure: bool,
+    /// A diverged data directory may be moved to the quarantine and cloned again.
+    pub remove_data_directory_on_diverged_timelines: bool,
+}
+
+/// How a new replica gets its data.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CloneSettings {
+    /// Additional arguments for pg_basebackup.
+    pub basebackup: ToolArguments,
+    /// Methods to create a replica, in order of preference. Never empty.
+    pub create_replica_methods: Vec<ReplicaMethod>,
+    /// Methods to create the first member of a standby cluster from the other cluster, in order of
+    /// preference. Never empty.
+    pub first_standby_methods: Vec<ReplicaMethod>,
+}
+
+/// The operator's own commands.
+#[derive(Debug, Clone, PartialEq)]
+pub struct OperatorCommands {
+    /// Commands that run on events (`on_start`, `on_role_change`, …).
+    pub callbacks: BTreeMap<String, String>,
+    /// A command that must succeed before a promotion.
+    pub pre_promote: Option<String>,
+    /// A command that runs before Postgres is stopped.
+    pub before_stop: Option<String>,
 }
 
 /// Keys of `postgresql` that are allowed only in the node's file.
@@ -117,22 +145,28 @@ impl MergedSettings {
             pg_hba,
             pg_ident: unless(&parameters, "ident_file", read::lines(&merged, "postgresql.pg_ident")),
             overlays,
-            standby_recovery: standby_recovery(&document),
+            recovery: RecoverySettings {
+                standby_leader: standby_recovery(&document),
+                standby: recovery_conf,
+            },
             parameters,
-            recovery_conf,
-            use_pg_rewind: flag("use_pg_rewind"),
-            use_slots: cluster.use_slots,
-            rewind,
-            basebackup,
-            create_replica_methods,
-            first_standby_methods,
-            callbacks: read::texts(&merged, "postgresql.callbacks"),
-            pre_promote: read::text(&merged, "postgresql.pre_promote"),
-            before_stop: read::text(&merged, "postgresql.before_stop"),
+            repair: RepairSettings {
+                use_pg_rewind: flag("use_pg_rewind"),
+                rewind,
+                remove_data_directory_on_rewind_failure: flag("remove_data_directory_on_rewind_failure"),
+                remove_data_directory_on_diverged_timelines: flag(
+                    "remove_data_directory_on_diverged_timelines",
+                ),
+            },
+            use_slots: cluster.slots.enabled,
+            cloning: CloneSettings { basebackup, create_replica_methods, first_standby_methods },
+            commands: OperatorCommands {
+                callbacks: read::texts(&merged, "postgresql.callbacks"),
+                pre_promote: read::text(&merged, "postgresql.pre_promote"),
+                before_stop: read::text(&merged, "postgresql.before_stop"),
+            },
             pg_ctl_timeout: read::seconds(&merged, "postgresql.pg_ctl_timeout")
                 .unwrap_or(Duration::from_secs(60)),
-            remove_data_directory_on_rewind_failure: flag("remove_data_directory_on_rewind_failure"),
-            remove_data_directory_on_diverged_timelines: flag("remove_data_directory_on_diverged_timelines"),
             matriarch: node.matriarch.over(&document),
             hooks: node.hooks.over(&document),
             backup,
@@ -327,7 +361,7 @@ fn complete(
     for (parameter, usual) in [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")] {
         let Some(written) = given.remove(parameter) else { continue };
         let (usual, named) =
-            (node.postgresql.config_dir.join(usual), node.postgresql.config_dir.join(written));
+            (node.postgresql.conf.config_dir.join(usual), node.postgresql.conf.config_dir.join(written));
         // `patroni --generate-config` also names the default files.
         if named != usual {
             given.insert(parameter.to_owned(), named.display().to_string());
@@ -345,8 +379,8 @@ fn logical_slots(
     server_major: u32,
     warnings: &mut Vec<Problem>,
 ) {
-    let logical = cluster.slots.values().any(|slot| matches!(slot, PermanentSlot::Logical { .. }));
-    if !logical || !cluster.use_slots || cluster.standby_cluster.is_some() || node.tags.nostream {
+    let logical = cluster.slots.permanent.values().any(|slot| matches!(slot, PermanentSlot::Logical { .. }));
+    if !logical || !cluster.slots.enabled || cluster.standby_cluster.is_some() || node.tags.nostream {
         return;
     }
     let decodes = parameters.get("wal_level").is_some_and(|level| level == "logical");

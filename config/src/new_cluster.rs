@@ -164,7 +164,7 @@ mod tests {
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
         let loaded = crate::load(Some(&file), std::iter::empty()).unwrap();
         assert_eq!(loaded.warnings, Vec::new());
-        assert_eq!(loaded.node.postgresql.superuser.password.unwrap().reveal(), "0123456789abcdef");
+        assert_eq!(loaded.node.postgresql.roles.superuser.password.unwrap().reveal(), "0123456789abcdef");
     }
 
     #[test]

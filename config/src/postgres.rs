@@ -69,26 +69,16 @@ pub struct PostgresConfig {
     pub proxy_address: Option<Address>,
     /// The absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// The directory of postgresql.conf, pg_hba.conf and pg_ident.conf.
-    pub config_dir: PathBuf,
-    /// The name of postgresql.conf without its extension.
-    pub config_base_name: String,
-    /// A file included instead of postgresql.base.conf.
-    pub custom_conf: Option<PathBuf>,
-    /// The directory of the programs. `None`: search in `PATH`.
-    pub bin_dir: Option<PathBuf>,
-    /// Different names of programs (`pg_ctl` → its name).
-    pub bin_name: BTreeMap<String, String>,
+    /// Where the configuration files of Postgres are.
+    pub conf: PostgresConfFiles,
+    /// Where the programs of Postgres are.
+    pub programs: PostgresPrograms,
     /// The password file to write.
     pub pgpass: PathBuf,
     /// The database for matriarch's own connections.
     pub database: String,
-    /// The superuser.
-    pub superuser: Credentials,
-    /// The replication role.
-    pub replication: Credentials,
-    /// The rewind role, if it is configured.
-    pub rewind: Option<Credentials>,
+    /// The roles with which matriarch logs in.
+    pub roles: PostgresRoles,
     /// libpq's krbsrvname for replication.
     pub krbsrvname: Option<String>,
     /// Connect to the local Postgres through its socket.
@@ -97,6 +87,37 @@ pub struct PostgresConfig {
     pub use_unix_socket_repl: bool,
     /// All settings that are also allowed in the dynamic configuration.
     pub(crate) section: YamlNode,
+}
+
+/// Where the configuration files of Postgres are.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PostgresConfFiles {
+    /// The directory of postgresql.conf, pg_hba.conf and pg_ident.conf.
+    pub config_dir: PathBuf,
+    /// The name of postgresql.conf without its extension.
+    pub config_base_name: String,
+    /// A file included instead of postgresql.base.conf.
+    pub custom_conf: Option<PathBuf>,
+}
+
+/// Where the programs of Postgres are.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PostgresPrograms {
+    /// The directory of the programs. `None`: search in `PATH`.
+    pub bin_dir: Option<PathBuf>,
+    /// Different names of programs (`pg_ctl` → its name).
+    pub bin_name: BTreeMap<String, String>,
+}
+
+/// The roles with which matriarch logs in.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PostgresRoles {
+    /// The superuser.
+    pub superuser: Credentials,
+    /// The replication role.
+    pub replication: Credentials,
+    /// The rewind role, if it is configured.
+    pub rewind: Option<Credentials>,
 }
 
 /// Addresses and paths that are determined before the section is read.
@@ -122,20 +143,26 @@ impl PostgresConfig {
             listen: places.listen,
             connect_address: places.connect_address,
             proxy_address: read::text(tree, "postgresql.proxy_address").and_then(|t| Address::parse(&t)),
-            config_dir: read::path(tree, "postgresql.config_dir")
-                .map_or_else(|| places.data_dir.clone(), at_data),
-            config_base_name: read::text(tree, "postgresql.config_base_name")
-                .unwrap_or_else(|| "postgresql".to_owned()),
-            custom_conf: read::path(tree, "postgresql.custom_conf"),
-            bin_dir: read::path(tree, "postgresql.bin_dir"),
-            bin_name: read::texts(tree, "postgresql.bin_name"),
+            conf: PostgresConfFiles {
+                config_dir: read::path(tree, "postgresql.config_dir")
+                    .map_or_else(|| places.data_dir.clone(), at_data),
+                config_base_name: read::text(tree, "postgresql.config_base_name")
+                    .unwrap_or_else(|| "postgresql".to_owned()),
+                custom_conf: read::path(tree, "postgresql.custom_conf"),
+            },
+            programs: PostgresPrograms {
+                bin_dir: read::path(tree, "postgresql.bin_dir"),
+                bin_name: read::texts(tree, "postgresql.bin_name"),
+            },
             pgpass,
             database: read::text(tree, "postgresql.database").unwrap_or_else(|| "postgres".to_owned()),
-            superuser: Credentials::from_tree(tree, "superuser", Some(&places.user))
-                .unwrap_or_else(|| Credentials::named("postgres")),
-            replication: Credentials::from_tree(tree, "replication", None)
-                .unwrap_or_else(|| Credentials::named("replicator")),
-            rewind: Credentials::from_tree(tree, "rewind", None),
+            roles: PostgresRoles {
+                superuser: Credentials::from_tree(tree, "superuser", Some(&places.user))
+                    .unwrap_or_else(|| Credentials::named("postgres")),
+                replication: Credentials::from_tree(tree, "replication", None)
+                    .unwrap_or_else(|| Credentials::named("replicator")),
+                rewind: Credentials::from_tree(tree, "rewind", None),
+            },
             krbsrvname: read::text(tree, "postgresql.krbsrvname"),
             use_unix_socket: read::boolean(tree, "postgresql.use_unix_socket", false),
             use_unix_socket_repl: read::boolean(tree, "postgresql.use_unix_socket_repl", false),
@@ -147,14 +174,14 @@ impl PostgresConfig {
     /// The role for pg_rewind: the rewind role, or the superuser.
     #[must_use]
     pub fn rewinder(&self) -> &Credentials {
-        self.rewind.as_ref().unwrap_or(&self.superuser)
+        self.roles.rewind.as_ref().unwrap_or(&self.roles.superuser)
     }
 
     /// The path of a program such as `pg_ctl`, or only its name if `PATH` is used.
     #[must_use]
     pub fn program(&self, name: &str) -> PathBuf {
-        let name = self.bin_name.get(name).map_or(name, String::as_str);
-        self.bin_dir.as_ref().map_or_else(|| PathBuf::from(name), |dir| dir.join(name))
+        let name = self.programs.bin_name.get(name).map_or(name, String::as_str);
+        self.programs.bin_dir.as_ref().map_or_else(|| PathBuf::from(name), |dir| dir.join(name))
     }
 
     /// The value that members publish as `conn_url` (as in Patroni).

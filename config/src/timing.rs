@@ -16,9 +16,9 @@ const SHORTEST_SILENCE: Duration = Duration::from_millis(300);
 
 /// Adjusts the three values (as in Patroni). Below 20 s, each gets about a third.
 pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, problems: &mut Vec<Problem>) {
-    let silence = config.failure_timeout;
+    let silence = config.failover.failure_timeout;
     if !silence.is_zero() && silence < SHORTEST_SILENCE {
-        config.failure_timeout = SHORTEST_SILENCE;
+        config.failover.failure_timeout = SHORTEST_SILENCE;
         problems.push(Problem::warning(
             &tree.place_of("failure_timeout"),
             &format!("{prefix}failure_timeout"),

@@ -49,7 +49,7 @@ fn an_unmodified_patroni_file_loads_without_a_warning() {
         urls(&node.store),
         (vec!["http://127.0.3.1:2379".to_owned(), "http://127.0.3.2:2379".to_owned()], false)
     );
-    assert_eq!(node.postgresql.superuser.password.as_ref().unwrap().reveal(), "secret");
+    assert_eq!(node.postgresql.roles.superuser.password.as_ref().unwrap().reveal(), "secret");
     assert_eq!(node.postgresql.program("pg_ctl"), Path::new("/usr/lib/postgresql/15/bin/pg_ctl"));
 }
 
@@ -65,10 +65,10 @@ fn the_full_seed_loads_and_says_what_it_leaves_out() {
     let effective = MergedSettings::of(node, &cluster, 14);
     assert_eq!(effective.parameters["random_page_cost"], "1.1");
     assert_eq!(effective.parameters["work_mem"], "4130kB");
-    assert_eq!(effective.basebackup.as_slice(), ["--max-rate=100M", "--checkpoint=fast"]);
-    let methods = effective.create_replica_methods.iter().map(config::ReplicaMethod::name);
+    assert_eq!(effective.cloning.basebackup.as_slice(), ["--max-rate=100M", "--checkpoint=fast"]);
+    let methods = effective.cloning.create_replica_methods.iter().map(config::ReplicaMethod::name);
     assert_eq!(methods.collect::<Vec<_>>(), ["basebackup", "pgbackrest"]);
-    assert!(effective.use_pg_rewind);
+    assert!(effective.repair.use_pg_rewind);
 }
 
 /// The methods of `standby_cluster` come before those of `postgresql`. Without them, the first
@@ -83,7 +83,7 @@ fn a_standby_cluster_names_its_own_methods() {
         let names = |methods: &[config::ReplicaMethod]| {
             methods.iter().map(|method| method.name().to_owned()).collect::<Vec<_>>().join(" ")
         };
-        (names(&effective.create_replica_methods), names(&effective.first_standby_methods))
+        (names(&effective.cloning.create_replica_methods), names(&effective.cloning.first_standby_methods))
     };
     let (others, first) = methods(json!({"host": "a"}));
     assert_eq!((others.as_str(), first.as_str()), ("basebackup pgbackrest", "basebackup"));
@@ -104,8 +104,8 @@ fn the_minimal_seed_loads_and_says_which_defaults_serve() {
         ]
     );
     let node = &loaded.node;
-    assert_eq!(node.postgresql.superuser.username, "postgres");
-    assert_eq!(node.postgresql.replication.username, "replicator");
+    assert_eq!(node.postgresql.roles.superuser.username, "postgres");
+    assert_eq!(node.postgresql.roles.replication.username, "replicator");
     assert_eq!(node.restapi.connect_address.port, 8008);
     assert_ne!(node.restapi.connect_address.host, "0.0.0.0");
     assert_eq!(urls(&node.store).0, ["http://etcd1.example.com:2379", "http://etcd2.example.com:2379"]);
@@ -138,9 +138,9 @@ fn the_environment_lies_over_the_file() {
     assert_eq!(urls(&node.store).0, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
     assert_eq!(node.postgresql.data_dir, Path::new("/srv/other"));
     assert_eq!(node.postgresql.program("pg_ctl"), Path::new("pg_ctl_15"));
-    assert_eq!(node.postgresql.replication.username, "rep");
-    assert_eq!(node.postgresql.replication.password.as_ref().unwrap().reveal(), "0123");
-    assert_eq!(node.postgresql.replication.options["sslmode"], "verify-full");
+    assert_eq!(node.postgresql.roles.replication.username, "rep");
+    assert_eq!(node.postgresql.roles.replication.password.as_ref().unwrap().reveal(), "0123");
+    assert_eq!(node.postgresql.roles.replication.options["sslmode"], "verify-full");
     assert_eq!(node.restapi.authentication.as_ref().unwrap().username, "admin");
     assert_eq!(node.restapi.http_extra_headers["X-B"], "two");
     assert_eq!(node.restapi.allowlist, ["10.0.0.0/8", "127.0.0.1"]);
@@ -240,7 +240,7 @@ fn a_directory_is_merged_in_the_order_of_its_names() {
     write("30-ignored.txt", "name: [broken");
     let found = load(Some(directory.path()), std::iter::empty()).unwrap();
     assert_eq!(found.node.name.as_str(), "last");
-    assert_eq!(found.node.postgresql.bin_dir, None, "null removes");
+    assert_eq!(found.node.postgresql.programs.bin_dir, None, "null removes");
     let effective = MergedSettings::of(&found.node, &ClusterConfig::default(), 15);
     assert_eq!(effective.parameters["work_mem"], "1MB");
     assert_eq!(effective.parameters["a.b"], "x");
@@ -257,11 +257,11 @@ fn names_of_older_versions_are_understood() {
     let found = load(None, environment(&[("PATRONI_CONFIGURATION", text)])).unwrap();
     assert_eq!(about(&found), [""; 0]);
     assert_eq!(found.node.name.as_str(), "old");
-    assert_eq!(found.node.postgresql.replication.username, "rep");
-    assert_eq!(found.node.postgresql.superuser.username, "su");
+    assert_eq!(found.node.postgresql.roles.replication.username, "rep");
+    assert_eq!(found.node.postgresql.roles.superuser.username, "su");
     let (cluster, _) = ClusterConfig::from_document(found.node.bootstrap.dcs.as_ref().unwrap());
-    assert_eq!(cluster.primary_start_timeout.as_secs(), 7);
-    assert_eq!(cluster.primary_stop_timeout.as_secs(), 8);
+    assert_eq!(cluster.failover.primary_start_timeout.as_secs(), 7);
+    assert_eq!(cluster.failover.primary_stop_timeout.as_secs(), 8);
 }
 
 // P043
@@ -369,7 +369,7 @@ fn what_patroni_lets_pass_stops_no_node() {
     assert_eq!(node.log.level, LogLevel::Warning);
     assert_eq!(node.postgresql.connect_address.to_string(), format!("db1:{}", node.postgresql.listen.port));
     assert_eq!((node.tags.replicatefrom, node.tags.published.len()), (None, 1), "it follows the leader");
-    assert_eq!(node.postgresql.superuser.username, "keeper", "as with libpq");
+    assert_eq!(node.postgresql.roles.superuser.username, "keeper", "as with libpq");
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn a_password_can_be_in_a_file_of_its_own_and_is_read_again() {
         std::fs::write(&password, format!("{expected}\n")).unwrap();
         let node = read().unwrap().node;
         assert_eq!(node.restapi.authentication.unwrap().password.reveal(), expected);
-        assert_eq!(node.postgresql.superuser.password.unwrap().reveal(), expected);
+        assert_eq!(node.postgresql.roles.superuser.password.unwrap().reveal(), expected);
         let Some(StoreConfig::Etcd(etcd)) = node.store else { panic!("the store is etcd") };
         assert_eq!(etcd.user.unwrap().1.reveal(), expected);
     }

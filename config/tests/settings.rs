@@ -112,7 +112,10 @@ fn a_new_cluster_gets_other_defaults_than_an_old_one() {
 fn a_failure_timeout_that_cannot_work_is_named() {
     let told = |timeout: &str| {
         let (found, problems) = ClusterConfig::from_document(&json!({"ttl": 10, "failure_timeout": timeout}));
-        (found.failure_timeout.as_millis(), problems.iter().map(ToString::to_string).collect::<Vec<_>>())
+        (
+            found.failover.failure_timeout.as_millis(),
+            problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        )
     };
     assert_eq!(told("2s"), (2000, Vec::new()));
     assert!(matches!(&told("50ms"), (300, said) if said.len() == 1 && said[0].contains("at least 300ms")));
@@ -127,14 +130,14 @@ fn a_wrong_value_leaves_the_last_good_one_in_force_wherever_it_stands() {
     let bad = json!({"synchronous_mode": [1], "postgresql": {"pg_hba": "b", "parameters": {"work_mem": {}}, "use_slots": "x"}});
     let (found, problems) = ClusterConfig::from_document_after(&bad, &good);
     assert_eq!(problems.iter().filter(|p| p.advice.contains("last good")).count(), 4);
-    assert_eq!(found.synchronous_mode, SynchronousMode::Quorum);
-    assert!(!found.use_slots);
+    assert_eq!(found.synchronous.mode, SynchronousMode::Quorum);
+    assert!(!found.slots.enabled);
     assert_eq!(found.document, bad, "the document itself is kept as it is");
     let effective = MergedSettings::of(&node(""), &found, 15);
     assert_eq!(effective.pg_hba, Some(vec!["local all all peer".to_owned()]));
     assert_eq!(effective.parameters["work_mem"], "1MB");
     let (kept, problems) = ClusterConfig::from_document_after(&json!("no object"), &good);
-    assert_eq!(kept.synchronous_mode, SynchronousMode::Quorum);
+    assert_eq!(kept.synchronous.mode, SynchronousMode::Quorum);
     assert_eq!(problems.len(), 1);
 }
 
@@ -239,9 +242,9 @@ fn recovery_parameters_are_kept_apart_and_never_choose_the_upstream() {
         "  recovery_conf: {restore_command: cp a b, primary_conninfo: host=x}\n  parameters: {archive_cleanup_command: clean, recovery_target_lsn: 0/1}\n",
         &json!({}),
     );
-    assert_eq!(found.recovery_conf["restore_command"], "cp a b");
-    assert_eq!(found.recovery_conf["archive_cleanup_command"], "clean");
-    assert_eq!(found.recovery_conf.len(), 2);
+    assert_eq!(found.recovery.standby["restore_command"], "cp a b");
+    assert_eq!(found.recovery.standby["archive_cleanup_command"], "clean");
+    assert_eq!(found.recovery.standby.len(), 2);
     assert!(!found.parameters.contains_key("recovery_target_lsn"));
 }
 
@@ -305,20 +308,20 @@ fn options_of_pg_basebackup_that_matriarch_decides_are_left_out() {
         &json!({}),
     );
     assert_eq!(
-        found.basebackup.as_slice(),
+        found.cloning.basebackup.as_slice(),
         ["--max-rate=100M", "--checkpoint=fast", "--verbose", "--compress=server-gzip"]
     );
     let older =
         MergedSettings::of(&node("  basebackup: {compress: server-gzip}\n"), &cluster(&json!({})), 14);
-    assert!(older.basebackup.as_slice().is_empty());
+    assert!(older.cloning.basebackup.as_slice().is_empty());
 }
 
 #[test]
 fn outside_the_parameters_a_nodes_key_replaces_the_clusters() {
     let document = json!({"postgresql": {"callbacks": {"on_start": "a", "on_stop": "b"}, "pg_ctl_timeout": 5, "listen": "0.0.0.0:1"}});
     let found = effective("  callbacks: {on_start: mine}\n", &document);
-    assert_eq!(found.callbacks.len(), 1);
-    assert_eq!(found.callbacks["on_start"], "mine");
+    assert_eq!(found.commands.callbacks.len(), 1);
+    assert_eq!(found.commands.callbacks["on_start"], "mine");
     assert_eq!(found.pg_ctl_timeout, Duration::from_secs(5));
     assert_eq!(found.parameters["port"], "5433");
 }
@@ -370,15 +373,15 @@ fn permanent_slots_are_read_as_patroni_reads_them() {
     ];
     let wanted: BTreeMap<String, PermanentSlot> =
         wanted.into_iter().map(|(name, slot)| (name.to_owned(), slot)).collect();
-    assert_eq!(found.slots, wanted);
+    assert_eq!(found.slots.permanent, wanted);
     let bad = ["Bad-Name", "elsewhere", "half", "text", "what"];
-    let left: Vec<&str> = found.ignore_slots.iter().filter_map(|matcher| matcher.name.as_deref()).collect();
+    let left: Vec<&str> = found.slots.ignored.iter().filter_map(|matcher| matcher.name.as_deref()).collect();
     assert_eq!(left, bad, "they are dropped by nobody");
     let named: Vec<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
     assert_eq!(named, bad.map(|name| format!("slots.{name}")));
     assert_eq!(ClusterConfig::wrong_values(&document).len(), bad.len(), "REST refuses them");
     let (old, _) = ClusterConfig::from_document(&json!({"permanent_slots": {"a": {}}, "slots": {"b": {}}}));
-    assert_eq!(old.slots.keys().collect::<Vec<_>>(), ["a"]);
+    assert_eq!(old.slots.permanent.keys().collect::<Vec<_>>(), ["a"]);
 }
 
 /// P265: a slot is ignored if all keys of a matcher match. An invalid matcher protects every slot.
@@ -394,10 +397,10 @@ fn ignore_slots_matches_by_the_given_fields() {
         database: Some("app".into()),
         ..SlotMatcher::default()
     };
-    assert_eq!(found.ignore_slots, [first, second]);
+    assert_eq!(found.slots.ignored, [first, second]);
     for broken in [json!({"name": "a"}), json!(["a"]), json!("a")] {
         let (found, problems) = ClusterConfig::from_document(&json!({"ignore_slots": broken}));
-        assert_eq!(found.ignore_slots, [SlotMatcher::default()], "{broken}");
+        assert_eq!(found.slots.ignored, [SlotMatcher::default()], "{broken}");
         assert_eq!(problems.len(), 1, "{broken}");
     }
 }
@@ -433,7 +436,7 @@ fn a_standby_cluster_has_a_source() {
     assert_eq!(read(json!({"port": 5433})).unwrap().host.as_deref(), Some("localhost"));
     assert_eq!(read(json!({"primary_slot_name": "s"})), None);
     assert_eq!(read(json!({})), None);
-    let recovery = effective("", &json!({"standby_cluster": whole})).standby_recovery;
+    let recovery = effective("", &json!({"standby_cluster": whole})).recovery.standby_leader;
     assert_eq!(recovery, BTreeMap::from([("restore_command".to_owned(), "fetch".to_owned())]));
     let text = serde_json::to_string(&cluster(&json!({"standby_cluster": whole}))).unwrap();
     assert!(!text.contains("fetch"), "a command may hold a password: {text}");
@@ -476,10 +479,13 @@ fn options_become_arguments_and_forbidden_ones_are_named() {
 // P228
 #[test]
 fn the_backoff_of_an_election_is_read() {
-    assert_eq!(cluster(&json!({})).primary_race_backoff, Duration::ZERO);
-    assert_eq!(cluster(&json!({"primary_race_backoff": "20"})).primary_race_backoff, Duration::from_secs(20));
+    assert_eq!(cluster(&json!({})).failover.primary_race_backoff, Duration::ZERO);
+    assert_eq!(
+        cluster(&json!({"primary_race_backoff": "20"})).failover.primary_race_backoff,
+        Duration::from_secs(20)
+    );
     let (found, problems) = ClusterConfig::from_document(&json!({"primary_race_backoff": 20}));
-    assert_eq!((found.primary_race_backoff, problems.len()), (Duration::from_secs(20), 0));
+    assert_eq!((found.failover.primary_race_backoff, problems.len()), (Duration::from_secs(20), 0));
 }
 
 #[test]

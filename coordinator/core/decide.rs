@@ -111,8 +111,8 @@ fn operator_request(observation: &Observation, memory: &Memory) -> Option<Decisi
 }
 
 fn data_dir_unknown(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    let unknown =
-        observation.data == DataDirState::Unseen && observation.postgres.process == ProcessState::Gone;
+    let unknown = observation.storage.data == DataDirState::Unseen
+        && observation.postgres.process == ProcessState::Gone;
     unknown.then(|| Decision::wait(observation, memory.clone(), Reason::LookFirst))
 }
 

@@ -47,7 +47,7 @@ pub fn lead(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
         return None;
     }
     // Members that cannot lead are asked too, because their answers keep the slots moving.
-    let circle: BTreeSet<&NodeName> = (view.failsafe.iter().flat_map(|record| record.keys()))
+    let circle: BTreeSet<&NodeName> = (view.failsafe.members.iter().flat_map(|record| record.keys()))
         .chain(records.iter().flat_map(|record| &record.names))
         .filter(|name| **name != seen.me.name)
         .collect();
@@ -258,8 +258,8 @@ pub fn outsider_wait(
     }
     let because = Reason::NotEligible(Obstacle::OutsideFailsafe);
     // A leader that is alone in the record needs no promise, so it may continue without an end.
-    let lone = view.failsafe.as_ref().is_some_and(|record| record.len() == 1);
-    let ours = view.epoch.is_some_and(|epoch| epoch.0 <= view.failsafe_at.0);
+    let lone = view.failsafe.members.as_ref().is_some_and(|record| record.len() == 1);
+    let ours = view.epoch.is_some_and(|epoch| epoch.0 <= view.failsafe.revision.0);
     if !named && (lone || ours) {
         return Some((seen.now + seen.settings.loop_wait, because));
     }

@@ -53,8 +53,8 @@ pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
     FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
     LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
-    OperatorRequest, OwnPromise, Peer, PeerReply, ReinitCheck, RequestedAction, RestoredStore, StoreState,
-    SyncWrites, TakeoverState, ThisNode, Timelines,
+    OperatorRequest, OwnPromise, Peer, PeerReply, ReinitCheck, RequestedAction, RestoredStore, Storage,
+    StoreState, SyncWrites, TakeoverState, ThisNode, Timelines,
 };
 pub use obstacle::Obstacle;
 pub use postgres::{

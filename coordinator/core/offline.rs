@@ -27,7 +27,8 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     // Do not start a cluster that is still being created, or a server whose history diverged from
     // the leader's.
     let strayed = memory.failed(joins).is_some() || memory.replica.diverged.is_some();
-    let usable = matches!(seen.data, DataDirState::Present(_)) && !memory.bootstrap.running && !strayed;
+    let usable =
+        matches!(seen.storage.data, DataDirState::Present(_)) && !memory.bootstrap.running && !strayed;
     let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. }));
     if seen.postgres.process == ProcessState::Gone && usable && waits.is_none() {
         let steps = [Step::Begin(Task::StartStandby { upstream: None })];

@@ -10,7 +10,7 @@ use dcs::{
 };
 
 use crate::observation::{
-    AllowedRepairs, BootstrapPermission, Observation, StoreState, SyncWrites, ThisNode,
+    AllowedRepairs, BootstrapPermission, Observation, Storage, StoreState, SyncWrites, ThisNode,
 };
 use crate::postgres::{DataDirState, Postgres, ProcessState, ReplicationSlot, RunningPostgres, Standby};
 
@@ -89,9 +89,11 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             down: None,
             catch_up_to: None,
         },
-        data: DataDirState::Unseen,
-        disk: Default::default(),
-        timelines: Default::default(),
+        storage: Storage {
+            data: DataDirState::Unseen,
+            disk: Default::default(),
+            timelines: Default::default(),
+        },
         takeover: None,
         jobs: Default::default(),
         peers: Arc::default(),

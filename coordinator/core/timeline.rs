@@ -23,8 +23,8 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
     let above = used(seen, memory, Some(epoch));
     let above = if unseen { skip_timelines(seen, above) } else { above };
     let next = Timeline(above.0.saturating_add(1));
-    let claimed = unseen || (view.epoch == Some(epoch) && view.claim >= next);
-    let claim = Step::ClaimTimeline(TimelineClaim { after: view.claimed, timeline: next });
+    let claimed = unseen || (view.epoch == Some(epoch) && view.claim.timeline >= next);
+    let claim = Step::ClaimTimeline(TimelineClaim { after: view.claim.revision, timeline: next });
     let promote = Step::Begin(Task::Promote { epoch, above });
     (!claimed).then_some(claim).into_iter().chain([promote]).collect()
 }
@@ -53,13 +53,13 @@ pub fn acquire(seen: &Observation, memory: &Memory) -> Step {
     let makes = !seen.is_primary() && seen.settings.standby_cluster.is_none();
     let timeline = if !makes { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
     let timeline = timeline.max(first(seen, memory));
-    Step::Acquire(TimelineClaim { after: seen.view().claimed, timeline })
+    Step::Acquire(TimelineClaim { after: seen.view().claim.revision, timeline })
 }
 
 /// Returns the first timeline of a cluster that this node has just created: that of its data, or
 /// the next one if a backup must still recover. A lower claim would look like old data.
 fn first(seen: &Observation, memory: &Memory) -> Timeline {
-    match &seen.data {
+    match &seen.storage.data {
         DataDirState::Present(control) if memory.bootstrap.running || control.recovery_signal => {
             let recovers = control.backup_label || control.state != ControlState::ShutDown;
             Timeline(control.reached().0.saturating_add(u32::from(recovers)))
@@ -81,7 +81,7 @@ fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
 pub fn used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeline {
     let view = seen.view();
     let own = Some(seen.timeline()).filter(|_| seen.postgres.process == ProcessState::Postmaster);
-    let records = view.members.values().filter_map(|member| member.timeline);
+    let records = view.members.values().filter_map(|member| member.wal.timeline);
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
         PeerReply::Answered(_, answer) => answer.timeline,
         _ => None,
@@ -94,6 +94,6 @@ pub fn used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeli
 /// `epoch`.
 pub fn told(view: &ClusterView, epoch: Option<Epoch>) -> Timeline {
     let ours = epoch.is_some() && view.epoch == epoch;
-    let claimed = if ours { Timeline(view.claim.0.saturating_sub(1)) } else { view.claim };
+    let claimed = if ours { Timeline(view.claim.timeline.0.saturating_sub(1)) } else { view.claim.timeline };
     claimed.max(view.timeline())
 }

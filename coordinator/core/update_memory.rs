@@ -34,7 +34,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     store(&mut memory, seen);
     memory.leader.switchover_checkpoints =
         switchover::count_running(seen, memory.leader.switchover_checkpoints);
-    let unreadable = matches!(seen.data, DataDirState::Unreadable(_));
+    let unreadable = matches!(seen.storage.data, DataDirState::Unreadable(_));
     memory.leader.unreadable_since = memory.leader.unreadable_since.or(Some(seen.now)).filter(|_| unreadable);
     election(&mut memory, seen);
     lease(&mut memory, seen);
@@ -45,7 +45,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     }
     if let Some(ended) = &seen.jobs.ended {
         job_ended(&mut memory, ended, seen.lease.map(|held| held.epoch));
-    } else if seen.jobs.running.is_none() && seen.data == DataDirState::Empty {
+    } else if seen.jobs.running.is_none() && seen.storage.data == DataDirState::Empty {
         // Another node claimed `initialize`, or the unfinished data directory was removed.
         memory.bootstrap.running = false;
     }

@@ -331,6 +331,7 @@ mod tests {
     use std::sync::Arc;
 
     use api::recording::{FORMAT, NEW, OLD, Recording};
+    use coordinator::Storage;
     use coordinator::{
         AllowedRepairs, BootstrapPermission, DataDirState, Postgres, ProcessState, StoreState, SyncWrites,
         ThisNode,
@@ -433,9 +434,11 @@ mod tests {
                 down: None,
                 catch_up_to: None,
             },
-            data: DataDirState::Empty,
-            disk: Default::default(),
-            timelines: Default::default(),
+            storage: Storage {
+                data: DataDirState::Empty,
+                disk: Default::default(),
+                timelines: Default::default(),
+            },
             jobs: Default::default(),
             peers: Arc::default(),
             leader_host: coordinator::LeaderHost::default(),

@@ -36,22 +36,12 @@ pub struct ClusterView {
     pub leader: Option<Leader>,
     /// The last epoch that a matriarch node began, even if Patroni leads now.
     pub epoch: Option<Epoch>,
-    /// The last timeline that a leader claimed; 0 if there is none.
-    #[serde(default)]
-    pub claim: Timeline,
-    /// The mod revision of `claim`; 0 if there is none.
-    #[serde(default)]
-    pub claimed: Revision,
-    /// For each node, number and hash of the last line in its audit log.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub audits: BTreeMap<NodeName, String>,
-    /// Set while two operators have disabled the protection of the records: their names and the
-    /// reason. It expires.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unprotected: Option<String>,
-    /// The secret that matriarch members use to authenticate to each other. It is never serialized.
-    #[serde(skip)]
-    pub secret: Option<Secret>,
+    /// The last timeline that a leader claimed.
+    #[serde(flatten)]
+    pub claim: ClaimRecord,
+    /// The records that protect data and calls.
+    #[serde(flatten)]
+    pub protection: ProtectionRecords,
     /// All members that have published a record.
     pub members: BTreeMap<NodeName, Member>,
     /// The leader's last published position and slots.
@@ -62,11 +52,47 @@ pub struct ClusterView {
     pub sync: Option<Versioned<SyncState>>,
     /// The timeline history, oldest first.
     pub history: Option<Vec<HistoryRow>>,
+    /// The records of failsafe mode.
+    #[serde(flatten)]
+    pub failsafe: FailsafeRecords,
+}
+
+/// The last timeline that a leader claimed.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct ClaimRecord {
+    /// The last timeline that a leader claimed; 0 if there is none.
+    #[serde(rename = "claim", default)]
+    pub timeline: Timeline,
+    /// The mod revision of `claim`; 0 if there is none.
+    #[serde(rename = "claimed", default)]
+    pub revision: Revision,
+}
+
+/// The records that protect data and calls.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct ProtectionRecords {
+    /// For each node, number and hash of the last line in its audit log.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub audits: BTreeMap<NodeName, String>,
+    /// Set while two operators have disabled the protection of the records: their names and the
+    /// reason. It expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unprotected: Option<String>,
+    /// The secret that matriarch members use to authenticate to each other. It is never serialized.
+    #[serde(skip)]
+    pub secret: Option<Secret>,
+}
+
+/// The records of failsafe mode.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct FailsafeRecords {
     /// Name → `api_url` of the members that the leader must reach to continue while the store is
     /// down.
-    pub failsafe: Option<BTreeMap<NodeName, String>>,
+    #[serde(rename = "failsafe")]
+    pub members: Option<BTreeMap<NodeName, String>>,
     /// The mod revision of `failsafe`, even if its value is invalid; 0 if it does not exist.
-    pub failsafe_at: Revision,
+    #[serde(rename = "failsafe_at")]
+    pub revision: Revision,
     /// Members of which a majority is enough for a leader without the store. Empty if all members in
     /// `failsafe` must agree, as in Patroni.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -201,6 +227,24 @@ pub struct Member {
     pub checkpoint_pending: bool,
     /// The member's tags.
     pub tags: BTreeMap<String, Value>,
+    /// The member's WAL positions and replication state.
+    #[serde(flatten)]
+    pub wal: MemberWal,
+    /// Restarts that are needed or scheduled.
+    #[serde(flatten)]
+    pub restart: MemberRestart,
+    /// The member has seen that the cluster is paused.
+    pub pause: bool,
+    /// Facts about the member's data directories.
+    #[serde(flatten)]
+    pub data_dir: MemberDataDir,
+    /// The lease of the record.
+    pub lease: i64,
+}
+
+/// The member's WAL positions and replication state.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct MemberWal {
     /// Primary: current write position. Standby: the higher of received and replayed position.
     pub xlog_location: Option<Lsn>,
     /// Standby: received position.
@@ -211,23 +255,31 @@ pub struct Member {
     pub replication_state: Option<String>,
     /// The member's current timeline.
     pub timeline: Option<Timeline>,
+}
+
+/// Restarts that are needed or scheduled.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct MemberRestart {
     /// Parameters that need a restart: name → (old, new). Not serialized.
     #[serde(skip)]
-    pub pending_restart: BTreeMap<String, (String, String)>,
+    pub parameters: BTreeMap<String, (String, String)>,
     /// True if the record contains `pending_restart`.
-    pub pending_restart_flag: bool,
+    #[serde(rename = "pending_restart_flag")]
+    pub pending: bool,
     /// A scheduled restart.
-    pub scheduled_restart: Option<Value>,
-    /// The member has seen that the cluster is paused.
-    pub pause: bool,
+    #[serde(rename = "scheduled_restart")]
+    pub scheduled: Option<Value>,
+}
+
+/// Facts about the member's data directories.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct MemberDataDir {
     /// Disk space that old data directories use, in bytes. For information only.
     #[serde(skip)]
     pub old_data: u64,
     /// A socket or named pipe in the data directory, which `pg_rewind` cannot read.
     #[serde(skip)]
     pub special_file: Option<String>,
-    /// The lease of the record.
-    pub lease: i64,
 }
 
 impl Member {
@@ -240,15 +292,15 @@ impl Member {
     /// True if the member reports a timeline or position, so it has a data directory.
     #[must_use]
     pub fn has_data(&self) -> bool {
-        self.timeline.is_some() || self.xlog_location.is_some()
+        self.wal.timeline.is_some() || self.wal.xlog_location.is_some()
     }
 
     /// True if both records are equal in the fields that other members use for decisions. WAL
     /// positions are ignored.
     #[must_use]
     pub fn equal_for_other_members(&self, other: &Self) -> bool {
-        (&self.state, &self.role, self.timeline, self.checkpoint_pending)
-            == (&other.state, &other.role, other.timeline, other.checkpoint_pending)
+        (&self.state, &self.role, self.wal.timeline, self.checkpoint_pending)
+            == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }
 }

@@ -21,7 +21,8 @@ async fn acquired(fixture: &StoreFixture, me: &str) -> AcquireResult {
     let dcs = fixture.node().await;
     let session = dcs.open_session(TTL).await.unwrap();
     let view = dcs.load().await.unwrap();
-    let claim = TimelineClaim { after: view.claimed, timeline: dcs::Timeline(view.claim.0 + 1) };
+    let claim =
+        TimelineClaim { after: view.claim.revision, timeline: dcs::Timeline(view.claim.timeline.0 + 1) };
     dcs.acquire(&name(me), &session, claim).await.unwrap()
 }
 

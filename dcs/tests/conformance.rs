@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::store_fixture::{BackendKind, Follower, StoreFixture, name, renew, until, view, won, written};
 use dcs::{
     AcquireResult, AdoptResult, Epoch, Failover, GuardedWrite, HistoryRow, Initialize, Leader, Lsn, Member,
-    MemoryStore, Moment, RecordKey, RenewError, RequestFault, RequestKind, Revision, StatusRecord,
+    MemberWal, MemoryStore, Moment, RecordKey, RenewError, RequestFault, RequestKind, Revision, StatusRecord,
     StoreError, StoreFlaw, SyncState, SystemId, Timeline, TimelineClaim, WatchFault, WatchedView,
 };
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ async fn one_of_many_wins(fixture: StoreFixture) {
             let me = name(&format!("n{racer}"));
             let session = dcs.open_session(TTL).await.unwrap();
             let claim =
-                TimelineClaim { after: dcs.load().await.unwrap().claimed, ..TimelineClaim::default() };
+                TimelineClaim { after: dcs.load().await.unwrap().claim.revision, ..TimelineClaim::default() };
             match dcs.acquire(&me, &session, claim).await.unwrap() {
                 AcquireResult::Won(..) => (true, me),
                 AcquireResult::HeldBy(holder) => (false, holder),
@@ -90,7 +90,7 @@ async fn a_leader_is_removed_as_it_was_seen(fixture: StoreFixture) {
 async fn a_late_view_takes_no_lead(fixture: StoreFixture) {
     let (dcs, me) = (fixture.node().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
-    let seen = dcs.load().await.unwrap().claimed;
+    let seen = dcs.load().await.unwrap().claim.revision;
     let claim = |after, timeline| TimelineClaim { after, timeline: Timeline(timeline) };
     let AcquireResult::Won(first, _) = dcs.acquire(&me, &session, claim(seen, 2)).await.unwrap() else {
         panic!("nobody has led before")
@@ -100,20 +100,20 @@ async fn a_late_view_takes_no_lead(fixture: StoreFixture) {
     let others = other.open_session(TTL).await.unwrap();
     assert!(matches!(other.acquire(&you, &others, claim(seen, 2)).await.unwrap(), AcquireResult::Late));
     let view = other.load().await.unwrap();
-    assert_eq!((view.leader, view.claim), (None, Timeline(2)));
-    let again = other.acquire(&you, &others, claim(view.claimed, 3)).await.unwrap();
+    assert_eq!((view.leader, view.claim.timeline), (None, Timeline(2)));
+    let again = other.acquire(&you, &others, claim(view.claim.revision, 3)).await.unwrap();
     let AcquireResult::Won(second, _) = again else { panic!("nobody has led since") };
-    assert_eq!(other.load().await.unwrap().claim, Timeline(3));
+    assert_eq!(other.load().await.unwrap().claim.timeline, Timeline(3));
     // The leader claims a second timeline. Its epoch does not change.
-    let (epoch, after) = (second.epoch(), other.load().await.unwrap().claimed);
-    assert!(!other.claim(&second, claim(view.claimed, 4)).await.unwrap());
+    let (epoch, after) = (second.epoch(), other.load().await.unwrap().claim.revision);
+    assert!(!other.claim(&second, claim(view.claim.revision, 4)).await.unwrap());
     assert!(other.claim(&second, claim(after, 4)).await.unwrap());
     let view = other.load().await.unwrap();
-    assert_eq!((view.claim, view.epoch, view.epoch()), (Timeline(4), Some(epoch), epoch));
+    assert_eq!((view.claim.timeline, view.epoch, view.epoch()), (Timeline(4), Some(epoch), epoch));
     // After the leader key is deleted, the old leader cannot claim a timeline.
     fixture.delete(&RecordKey::Leader).await;
-    assert!(!other.claim(&second, claim(view.claimed, 5)).await.unwrap());
-    assert_eq!(other.load().await.unwrap().claim, Timeline(4));
+    assert!(!other.claim(&second, claim(view.claim.revision, 5)).await.unwrap());
+    assert_eq!(other.load().await.unwrap().claim.timeline, Timeline(4));
 }
 
 /// P003, P005: the leader key contains the node's name and is bound to its lease. A renewal writes
@@ -159,7 +159,7 @@ async fn a_revoked_lease_ends_the_epoch(fixture: StoreFixture) {
     assert!(view.leader.is_none() && view.members.is_empty());
     let refused = dcs.write_member(&me, &member("running"), &session).await;
     assert_eq!(refused, Err(StoreError::LeaseGone));
-    let claim = TimelineClaim { after: view.claimed, ..TimelineClaim::default() };
+    let claim = TimelineClaim { after: view.claim.revision, ..TimelineClaim::default() };
     assert_eq!(dcs.acquire(&me, &session, claim).await.unwrap_err(), StoreError::LeaseGone);
 }
 
@@ -445,8 +445,11 @@ async fn records_round_trip(fixture: StoreFixture) {
     fixture.put(&RecordKey::Failover, "node1:node2").await;
     assert_eq!(dcs.load().await.unwrap().failover.unwrap().value.candidate.as_deref(), Some("node2"));
 
-    let published =
-        Member { xlog_location: Some(Lsn(9)), timeline: Some(Timeline(3)), pause: true, ..member("running") };
+    let published = Member {
+        wal: MemberWal { xlog_location: Some(Lsn(9)), timeline: Some(Timeline(3)), ..member("running").wal },
+        pause: true,
+        ..member("running")
+    };
     written(|| async { dcs.write_member(&me, &published, &session).await }).await;
     let slots: BTreeMap<_, _> = [("n1".to_owned(), Lsn(9))].into();
     let status = StatusRecord {
@@ -480,23 +483,23 @@ async fn records_round_trip(fixture: StoreFixture) {
     );
     assert!(dcs.write_history(std::slice::from_ref(&row), epoch).await.unwrap());
     assert!(dcs.write_failsafe(&failsafe, &voters, epoch, Revision(0)).await.unwrap());
-    let at = dcs.load().await.unwrap().failsafe_at;
+    let at = dcs.load().await.unwrap().failsafe.revision;
     assert!(
         !dcs.write_failsafe(&BTreeMap::new(), &voters, epoch, Revision(0)).await.unwrap(),
         "written meanwhile"
     );
     assert!(dcs.write_failsafe(&failsafe, &voters, epoch, at).await.unwrap());
-    assert_eq!(dcs.load().await.unwrap().voters, voters);
+    assert_eq!(dcs.load().await.unwrap().failsafe.voters, voters);
     assert!(dcs.release(leadership).await.unwrap());
     let seen = dcs.load().await.unwrap();
-    assert_eq!(seen.voters, BTreeSet::new(), "a leader that has stopped needs no votes against it");
+    assert_eq!(seen.failsafe.voters, BTreeSet::new(), "a leader that has stopped needs no votes against it");
     assert_eq!(seen.members.get(&me), Some(&Member { lease: session.lease(), ..published }));
-    assert_eq!((seen.status, seen.history, seen.failsafe), (status, Some(vec![row]), Some(failsafe)));
+    assert_eq!((seen.status, seen.history, seen.failsafe.members), (status, Some(vec![row]), Some(failsafe)));
     assert_eq!(seen.leader, None);
 
     dcs.remove_cluster().await.unwrap();
     let seen = dcs.load().await.unwrap();
-    assert!(seen.members.is_empty() && seen.history.is_none() && seen.failsafe.is_none());
+    assert!(seen.members.is_empty() && seen.history.is_none() && seen.failsafe.members.is_none());
 }
 
 /// P036–P038: followers receive every change below the prefix, in order, and are not woken by

@@ -46,9 +46,9 @@ pub async fn correct(rest: &MemberClient, member_list: &mut MemberList) {
             let known = at(said, key).filter(|lsn| *lsn != Lsn(0));
             (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), end.unwrap_or(lsn).ahead_of(lsn)))))
         };
-        (member.receive, member.replay) =
+        (member.wal.receive, member.wal.replay) =
             (place("/xlog/received_location"), place("/xlog/replayed_location"));
-        member.position = None;
+        member.wal.position = None;
     }
 }
 
@@ -90,5 +90,6 @@ fn silent(member: &mut ListedMember) {
         member.role.push('?');
     }
     member.state = format!("no answer (was {})", member.state);
-    (member.receive, member.replay, member.position) = (Some(LsnAndLag(None)), Some(LsnAndLag(None)), None);
+    (member.wal.receive, member.wal.replay, member.wal.position) =
+        (Some(LsnAndLag(None)), Some(LsnAndLag(None)), None);
 }

@@ -50,26 +50,40 @@ pub struct ListedMember {
     pub port: Option<u16>,
     /// The timeline.
     pub timeline: Option<u32>,
-    /// True if a restart is pending.
-    pub pending_restart: bool,
-    /// The reasons: parameter, old value, new value.
-    pub pending_reason: Vec<(String, String, String)>,
-    /// A scheduled restart: its time, and the version below which it happens.
-    pub scheduled_restart: Option<(String, Option<String>)>,
+    /// Restarts that are needed or scheduled.
+    pub restart: ListedRestart,
     /// The tags.
     pub tags: BTreeMap<String, Value>,
-    /// The received position and its lag; `None` for the leader.
-    pub receive: Option<LsnAndLag>,
-    /// The replayed position and its lag.
-    pub replay: Option<LsnAndLag>,
-    /// The higher of both positions.
-    pub position: Option<LsnAndLag>,
+    /// The WAL positions and their lags.
+    pub wal: ListedWal,
     /// The progress while it copies another member. Only the member itself knows this.
     pub copying: Option<String>,
     /// Actions that fail repeatedly. Only the member itself knows this.
     pub retrying: Vec<Retrying>,
     /// The disk space of old data directories, in bytes.
     pub old_data: u64,
+}
+
+/// Restarts that are needed or scheduled.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ListedRestart {
+    /// True if a restart is pending.
+    pub pending: bool,
+    /// The reasons: parameter, old value, new value.
+    pub reasons: Vec<(String, String, String)>,
+    /// A scheduled restart: its time, and the version below which it happens.
+    pub scheduled: Option<(String, Option<String>)>,
+}
+
+/// The WAL positions and their lags.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ListedWal {
+    /// The received position and its lag; `None` for the leader.
+    pub receive: Option<LsnAndLag>,
+    /// The replayed position and its lag.
+    pub replay: Option<LsnAndLag>,
+    /// The higher of both positions.
+    pub position: Option<LsnAndLag>,
 }
 
 /// A WAL position and its lag behind the leader. `None` inside means "unknown".
@@ -211,7 +225,7 @@ fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> L
         let known = lsn.filter(|lsn| *lsn != Lsn(0));
         (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), optime.ahead_of(lsn)))))
     };
-    let replication = member.replication_state.as_deref().filter(|_| role != "leader");
+    let replication = member.wal.replication_state.as_deref().filter(|_| role != "leader");
     ListedMember {
         name: name.to_owned(),
         role: role.to_owned(),
@@ -219,20 +233,25 @@ fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> L
         api_url: member.api_url.clone(),
         host,
         port: port.map(|port| port.unwrap_or(5432)),
-        timeline: member.timeline.map(|timeline| timeline.0),
-        pending_restart: member.pending_restart_flag || !member.pending_restart.is_empty(),
-        pending_reason: member
-            .pending_restart
-            .iter()
-            .map(|(parameter, (old, new))| (parameter.clone(), old.clone(), new.clone()))
-            .collect(),
-        scheduled_restart: member.scheduled_restart.as_ref().and_then(scheduled_restart),
+        timeline: member.wal.timeline.map(|timeline| timeline.0),
+        restart: ListedRestart {
+            pending: member.restart.pending || !member.restart.parameters.is_empty(),
+            reasons: member
+                .restart
+                .parameters
+                .iter()
+                .map(|(parameter, (old, new))| (parameter.clone(), old.clone(), new.clone()))
+                .collect(),
+            scheduled: member.restart.scheduled.as_ref().and_then(scheduled_restart),
+        },
         tags: member.tags.clone(),
-        receive: place(member.receive_lsn),
-        replay: place(member.replay_lsn),
-        position: place(member.xlog_location),
+        wal: ListedWal {
+            receive: place(member.wal.receive_lsn),
+            replay: place(member.wal.replay_lsn),
+            position: place(member.wal.xlog_location),
+        },
         copying: None,
-        old_data: member.old_data,
+        old_data: member.data_dir.old_data,
         retrying: Vec::new(),
     }
 }
@@ -258,24 +277,24 @@ fn entry_from_json(member: &Value) -> ListedMember {
         host: text("host"),
         port: member.get("port").and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()),
         timeline: member.get("timeline").and_then(Value::as_u64).and_then(|tl| u32::try_from(tl).ok()),
-        pending_restart: member.get("pending_restart").and_then(Value::as_bool).unwrap_or(false),
-        pending_reason: reasons
-            .into_iter()
-            .flatten()
-            .map(|(parameter, change)| {
-                let side = |key| change.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-                (parameter.clone(), side("old_value"), side("new_value"))
-            })
-            .collect(),
-        scheduled_restart: member.get("scheduled_restart").and_then(scheduled_restart),
+        restart: ListedRestart {
+            pending: member.get("pending_restart").and_then(Value::as_bool).unwrap_or(false),
+            reasons: reasons
+                .into_iter()
+                .flatten()
+                .map(|(parameter, change)| {
+                    let side = |key| change.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+                    (parameter.clone(), side("old_value"), side("new_value"))
+                })
+                .collect(),
+            scheduled: member.get("scheduled_restart").and_then(scheduled_restart),
+        },
         tags: member
             .get("tags")
             .and_then(Value::as_object)
             .map(|tags| tags.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
             .unwrap_or_default(),
-        receive: place("receive_"),
-        replay: place("replay_"),
-        position: place(""),
+        wal: ListedWal { receive: place("receive_"), replay: place("replay_"), position: place("") },
         copying: None,
         old_data: 0,
         retrying: Vec::new(),

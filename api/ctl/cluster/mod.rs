@@ -186,7 +186,7 @@ impl ClusterAccess {
     pub async fn view(&self) -> anyhow::Result<ClusterView> {
         let unread = || format!("cluster {} cannot be read at {}", self.cluster, self.place);
         let view = self.store.load().await.with_context(unread)?;
-        if let Some(secret) = &view.secret {
+        if let Some(secret) = &view.protection.secret {
             self.rest.show_secret(secret);
         }
         let known =

@@ -109,12 +109,13 @@ async fn check(
     member: &ListedMember,
     view: Option<&ClusterView>,
 ) -> anyhow::Result<bool> {
-    let remembered = match view.and_then(|view| view.audits.get(&NodeName::new(&member.name).ok()?)) {
-        Some(text) => {
-            Some(AuditHead::read(text).context("what the store remembers of its audit cannot be read")?)
-        }
-        None => None,
-    };
+    let remembered =
+        match view.and_then(|view| view.protection.audits.get(&NodeName::new(&member.name).ok()?)) {
+            Some(text) => {
+                Some(AuditHead::read(text).context("what the store remembers of its audit cannot be read")?)
+            }
+            None => None,
+        };
     let text = of(access, member).await?;
     let verdict = journal::verify(&text, remembered.as_ref());
     for found in &verdict.breaks {

@@ -71,9 +71,9 @@ fn sheet(
     let ports = hosts.iter().any(|member| member.port.is_some_and(|port| port != 5432))
         || distinct.len() < hosts.len();
     let extra: [(&str, HasColumnValue); 4] = [
-        ("Pending restart", |member| member.pending_restart),
-        ("Pending restart reason", |member| !member.pending_reason.is_empty()),
-        ("Scheduled restart", |member| member.scheduled_restart.is_some()),
+        ("Pending restart", |member| member.restart.pending),
+        ("Pending restart reason", |member| !member.restart.reasons.is_empty()),
+        ("Scheduled restart", |member| member.restart.scheduled.is_some()),
         ("Tags", |member| !member.tags.is_empty()),
     ];
     let shown: Vec<&str> = extra
@@ -142,17 +142,17 @@ fn cells(label: &str, member: &ListedMember, ports: bool) -> Vec<Cell> {
 /// Members with old versions publish only one position. Show it in the matching column.
 fn places(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) {
     let unknown = Some(&LsnAndLag(None));
-    match &member.position {
+    match &member.wal.position {
         Some(position @ LsnAndLag(Some(_)))
-            if member.receive.as_ref() == unknown && member.replay.as_ref() == unknown =>
+            if member.wal.receive.as_ref() == unknown && member.wal.replay.as_ref() == unknown =>
         {
             if member.state == "streaming" {
-                (Some(position), member.replay.as_ref())
+                (Some(position), member.wal.replay.as_ref())
             } else {
-                (member.receive.as_ref(), Some(position))
+                (member.wal.receive.as_ref(), Some(position))
             }
         }
-        _ => (member.receive.as_ref(), member.replay.as_ref()),
+        _ => (member.wal.receive.as_ref(), member.wal.replay.as_ref()),
     }
 }
 
@@ -182,9 +182,9 @@ fn titled(role: &str) -> String {
 
 fn extra_cell(column: &str, member: &ListedMember, table: bool) -> Cell {
     match column {
-        "Pending restart" => Cell::text(if member.pending_restart { "*" } else { "" }),
+        "Pending restart" => Cell::text(if member.restart.pending { "*" } else { "" }),
         "Pending restart reason" => {
-            let reasons = member.pending_reason.iter().map(|(parameter, old, new)| {
+            let reasons = member.restart.reasons.iter().map(|(parameter, old, new)| {
                 let change = format!("{parameter}: {old}->{new}");
                 if table && change.chars().count() > LONGEST_REASON {
                     format!("{parameter}: [hidden - too long]")
@@ -194,7 +194,7 @@ fn extra_cell(column: &str, member: &ListedMember, table: bool) -> Cell {
             });
             Cell::text(reasons.collect::<Vec<_>>().join("\n"))
         }
-        "Scheduled restart" => member.scheduled_restart.as_ref().map_or(Cell::Empty, |(at, version)| {
+        "Scheduled restart" => member.restart.scheduled.as_ref().map_or(Cell::Empty, |(at, version)| {
             let below = version.as_ref().map(|version| format!(" if version < {version}"));
             Cell::text(format!("{at}{}", below.unwrap_or_default()))
         }),

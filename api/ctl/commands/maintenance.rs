@@ -280,7 +280,7 @@ pub async fn flush_restart(
     select::agreed(&chosen, force.force, "flush")?;
     let mut tally = FailureCount::new("flush");
     for member in chosen {
-        if member.scheduled_restart.is_none() {
+        if member.restart.scheduled.is_none() {
             say(format!("No scheduled restart for member {}", member.name))?;
             continue;
         }

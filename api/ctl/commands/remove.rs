@@ -24,7 +24,7 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
     let cluster = access.cluster();
     let view = access.view().await?;
     let protected = view.config.as_ref().is_some_and(|config| api::protects(&config.value));
-    if protected && view.unprotected.is_none() {
+    if protected && view.protection.unprotected.is_none() {
         bail!(
             "matriarch.deletion_protection is on for the records of {cluster}, and two people switch it off: matriarchctl \
              approvals ask, with the act forget; nothing was removed"

@@ -47,7 +47,7 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
     };
     let at = time::scheduled(scheduled.as_deref())?;
     if wanted.pending && at.is_none() {
-        members.retain(|member| member.pending_restart);
+        members.retain(|member| member.restart.pending);
         if members.is_empty() {
             return say("No member waits for a restart");
         }
@@ -94,7 +94,7 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
 /// the replicas can use the new value only after the primary.
 fn lowers_a_limit(leader: &ListedMember) -> bool {
     let number = |text: &str| text.parse::<u64>().ok();
-    leader.pending_reason.iter().any(|(name, old, new)| {
+    leader.restart.reasons.iter().any(|(name, old, new)| {
         LIMITS.contains(&name.as_str()) && number(new).zip(number(old)).is_some_and(|(new, old)| new < old)
     })
 }
@@ -162,7 +162,7 @@ async fn restart_each(
             tally.count(true);
             continue;
         }
-        if replace && member.scheduled_restart.is_some() {
+        if replace && member.restart.scheduled.is_some() {
             let answer = ask_member(access, member, Method::DELETE, "restart", None, SOON).await;
             report("flush scheduled restart", member, &answer, true)?;
         }

@@ -128,7 +128,7 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
 /// `store new-secret`. The members use the new secret as soon as they see it.
 async fn new_secret(settings: &CtlSettings) -> anyhow::Result<()> {
     let access = ClusterAccess::open(settings, None).await?;
-    if access.view().await?.secret.is_none() {
+    if access.view().await?.protection.secret.is_none() {
         bail!(
             "cluster {} has no secret yet: its members write one when they start, and nothing was changed",
             access.cluster()

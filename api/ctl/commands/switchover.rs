@@ -144,7 +144,7 @@ pub async fn failover(
 /// positions. `None` if no loss is expected.
 fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
     let name = &candidate.name;
-    let known = candidate.position.as_ref().and_then(|place| place.0.as_ref());
+    let known = candidate.wal.position.as_ref().and_then(|place| place.0.as_ref());
     let asynchronous = seen.modes.synchronous && !seen.is_synchronous(name);
     match known {
         None => Some(format!("How much {name} lacks is not known: it has published no position.")),

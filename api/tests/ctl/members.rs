@@ -509,7 +509,7 @@ fn a_member_answers_when_the_store_is_gone() {
     assert_eq!((done.code, heard.len()), (0, 1), "{done:?}");
     // After a long outage the data of the member is old. It is still shown, with a note.
     cluster.served.status.send_modify(|status| {
-        Arc::make_mut(status).store_seen = Some((dcs::Moment::default(), 1_795_158_110));
+        Arc::make_mut(status).store.last_answer = Some((dcs::Moment::default(), 1_795_158_110));
     });
     let told = cluster.stage.run(&["--url", &url, "list"]);
     assert_eq!(told.code, 0, "{told:?}");

@@ -11,7 +11,7 @@ use api::routes::{ROUTES, Route};
 use api::server::ServerSettings;
 use api::tls::VerifyServer;
 use config::{RestUser, Secret, UserRight, VerifyClient};
-use dcs::{ClusterView, Member, WatchedView};
+use dcs::{ClusterView, Member, ProtectionRecords, WatchedView};
 use serde_json::{Value, json};
 
 use crate::access::{RestCa, guarded};
@@ -38,7 +38,13 @@ fn closed() -> ServerSettings {
 /// Starts a server with these settings. The members of its cluster share a secret.
 fn served(settings: ServerSettings, change: impl Fn(&mut ClusterView)) -> RestFixture {
     let mut served = RestFixture::new(settings, primary(later()));
-    let mut view = ClusterView { secret: Some(Secret::new("of the members".to_owned())), ..view() };
+    let mut view = ClusterView {
+        protection: ProtectionRecords {
+            secret: Some(Secret::new("of the members".to_owned())),
+            ..view().protection
+        },
+        ..view()
+    };
     // A text where a section belongs must not hide the commands that replace it.
     let config = view.config.as_mut().unwrap();
     config.value["postgresql"]["parameters_primary"] = json!("");

@@ -139,7 +139,7 @@ async fn patroni_is_answered_after_a_new_status_query() {
     let (answer, ()) = tokio::join!(client.ask("GET", &url, None, DEADLINE), async {
         look.notified().await;
         let mut fresh = replica(Moment::now());
-        fresh.role = api::status::PostgresRole::Demoted;
+        fresh.postgres.role = api::status::PostgresRole::Demoted;
         status.send_replace(Arc::new(fresh));
     });
     assert_eq!(answer.unwrap().json().unwrap()["role"], "demoted");
@@ -172,7 +172,7 @@ async fn an_old_primary_status_is_checked_again() {
         assert_eq!(client.ask("GET", &url, None, DEADLINE).await.unwrap().code, 200);
         look.notified().await;
         let mut fresh = primary(Moment::now() + DEADLINE);
-        fresh.writable = false;
+        fresh.postgres.writable = false;
         status.send_replace(Arc::new(fresh));
         let answer = client.ask("GET", &url, None, DEADLINE).await.unwrap();
         match path {

@@ -11,7 +11,7 @@ use api::{documents, metrics};
 use dcs::{ClusterView, Failover, HistoryRow, Lsn, Moment, Revision, SyncState, Timeline, Versioned};
 use serde_json::{Value, json};
 
-use crate::fixture::{primary, replica, view, with_config};
+use crate::fixture::{changed, primary, replica, view, with_config};
 
 const NOW: Moment = Moment(1_000_000_000_000);
 
@@ -46,31 +46,33 @@ fn a_replica_describes_itself_as_captured() {
 /// P074.
 #[test]
 fn a_dead_postgres_leaves_no_position() {
-    let dead = NodeStatus { server: None, ..primary(NOW) };
+    let dead = changed(primary(NOW), |s| s.postgres.server = None);
     assert_eq!(
         as_patroni(&documents::patroni(&dead, NOW)),
         r#"{"state": "unknown", "role": "primary", "dcs_last_seen": 1795158110, "database_system_identifier": "7710145069470500063", "patroni": {"version": "4.1.5", "scope": "batman", "name": "node1"}}"#
     );
-    let stopped = NodeStatus { state: PostgresState::Stopped, role: PostgresRole::Demoted, ..dead };
+    let stopped = changed(dead, |s| {
+        s.postgres.state = PostgresState::Stopped;
+        s.postgres.role = PostgresRole::Demoted;
+    });
     assert!(documents::patroni(&stopped, NOW).starts_with(r#"{"state": "stopped", "role": "demoted", "dcs"#));
 }
 
 /// P072: optional fields appear in the same order as in Patroni.
 #[test]
 fn rare_fields_appear_in_order() {
-    let status = NodeStatus {
-        pause: true,
-        sync_standby: true,
-        leader_known: false,
-        failsafe_until: Some(Moment(NOW.0 + 1)),
-        pending_restart_flag: true,
-        pending_restart: [("max_connections".to_owned(), ("50".to_owned(), "60".to_owned()))].into(),
-        scheduled_restart: Some(json!({
+    let status = changed(replica(NOW), |s| {
+        s.settings.pause = true;
+        s.replication.sync_standby = true;
+        s.store.leader_known = false;
+        s.failover.failsafe_until = Some(Moment(NOW.0 + 1));
+        s.failover.watchdog_failed = true;
+        s.restart.pending = true;
+        s.restart.parameters = [("max_connections".to_owned(), ("50".to_owned(), "60".to_owned()))].into();
+        s.restart.scheduled = Some(json!({
             "postgres_version": "16.1", "schedule": "2026-11-20T09:04:00+00:00", "postmaster_start_time": "x"
-        })),
-        watchdog_failed: true,
-        ..replica(NOW)
-    };
+        }));
+    });
     let text = as_patroni(&documents::patroni(&status, NOW));
     let tail = text.split_once(r#""paused": false}, "#).unwrap().1;
     assert_eq!(
@@ -117,7 +119,7 @@ fn the_cluster_shows_pause_roles_and_lag() {
     });
     paused.status.optime = Some(Lsn(0x0304_86F8 + 100));
     let node2 = paused.members.values_mut().last().unwrap();
-    node2.receive_lsn = None;
+    node2.wal.receive_lsn = None;
     let shown = parsed(&paused);
     assert_eq!(shown["pause"], true);
     assert_eq!(shown["members"][1]["role"], "sync_standby");
@@ -234,7 +236,15 @@ fn named(file: &str) -> Vec<String> {
 fn dashboard_and_alerts_name_metrics_that_exist() {
     let read = Arc::new(Statistics { connections_max: 1, ..Statistics::default() });
     let backups = Arc::new(BackupCatalog { read_at: Some(1), ..BackupCatalog::default() });
-    let leader = metrics::page(&NodeStatus { backups, statistics: read, ..primary(NOW) }, None, 0, NOW);
+    let leader = metrics::page(
+        &changed(primary(NOW), |s| {
+            s.backups = backups;
+            s.postgres.statistics = read;
+        }),
+        None,
+        0,
+        NOW,
+    );
     let pages = leader + &metrics::page(&replica(NOW), None, 0, NOW);
     for file in ["grafana/matriarch.json", "prometheus/alerts.yml"] {
         let names = named(file);
@@ -320,7 +330,7 @@ fn metrics_carry_the_statuss_values() {
         last: Some(last),
         ..FencerStatus::default()
     };
-    let fenced = NodeStatus { guard, ..primary(NOW) };
+    let fenced = changed(primary(NOW), |s| s.failover.fencer = guard);
     let page = metrics::page(&fenced, None, 0, NOW);
     for (name, expected) in [
         ("matriarch_fencer_running", "1"),
@@ -335,23 +345,26 @@ fn metrics_carry_the_statuss_values() {
     }
     let shown: Value = serde_json::from_str(&documents::patroni(&fenced, NOW)).unwrap();
     assert_eq!(shown["fenced"], json!({"at": 1_795_158_000, "processes": 9, "gone_ms": 0}));
-    let unknown = NodeStatus { server: None, lease: None, ..primary(NOW) };
+    let unknown = changed(primary(NOW), |s| {
+        s.postgres.server = None;
+        s.lease = None;
+    });
     let page = metrics::page(&unknown, None, 0, NOW);
     assert_eq!(value(&page, "patroni_postgres_state"), "-1");
     assert_eq!(value(&page, "patroni_postmaster_start_time"), "0");
     assert!(!page.contains("patroni_postgres_streaming"), "needs a known server version");
     for (named, name) in [
-        (NodeStatus { sync_standby: true, ..replica(NOW) }, "patroni_sync_standby"),
-        (NodeStatus { quorum_standby: true, ..replica(NOW) }, "patroni_quorum_standby"),
+        (changed(replica(NOW), |s| s.replication.sync_standby = true), "patroni_sync_standby"),
+        (changed(replica(NOW), |s| s.replication.quorum_standby = true), "patroni_quorum_standby"),
     ] {
         let count = |status: &NodeStatus| value(&metrics::page(status, None, 0, NOW), name);
         assert_eq!(count(&named), "1");
         assert_eq!(
-            count(&NodeStatus { server: None, ..named.clone() }),
+            count(&changed(named.clone(), |s| s.postgres.server = None)),
             "0",
             "a silent one acknowledges nothing"
         );
-        assert_eq!(count(&NodeStatus { role: PostgresRole::StandbyLeader, ..named }), "0");
+        assert_eq!(count(&changed(named, |s| s.postgres.role = PostgresRole::StandbyLeader)), "0");
     }
 }
 
@@ -368,8 +381,8 @@ fn the_role_document_says_what_postgres_is() {
     );
     assert_eq!(shown["leader"], true);
     assert_eq!(role(&replica(NOW))["role"], "replica");
-    assert_eq!(role(&NodeStatus { server: None, ..replica(NOW) })["role"], "unknown");
-    assert_eq!(role(&NodeStatus { writable: false, ..primary(NOW) })["role"], "unknown");
+    assert_eq!(role(&changed(replica(NOW), |s| s.postgres.server = None))["role"], "unknown");
+    assert_eq!(role(&changed(primary(NOW), |s| s.postgres.writable = false))["role"], "unknown");
     let lapsed = LeaseStatus { until: NOW, ..primary(NOW).lease.unwrap() };
     assert_eq!(role(&NodeStatus { lease: Some(lapsed), ..primary(NOW) })["leader"], false);
 }

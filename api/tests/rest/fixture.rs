@@ -14,7 +14,8 @@ use api::status::{
 };
 use config::NodeName;
 use dcs::{
-    ClusterView, Epoch, Leader, Lsn, Member, Moment, Revision, SystemId, Timeline, Versioned, WatchedView,
+    ClusterView, Epoch, Leader, Lsn, Member, MemberRestart, MemberWal, Moment, Revision, SystemId, Timeline,
+    Versioned, WatchedView,
 };
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
@@ -24,13 +25,12 @@ pub fn name(text: &str) -> NodeName {
 }
 
 pub fn primary(now: Moment) -> NodeStatus {
-    NodeStatus {
-        looked: now,
-        state: PostgresState::Running,
-        role: PostgresRole::Primary,
-        writable: true,
-        lease: Some(LeaseStatus { epoch: Epoch(7), until: now + Duration::from_secs(20) }),
-        server: Some(ServerInfo {
+    changed(NodeStatus::unknown("batman".to_owned(), name("node1")), |s| {
+        s.postgres.checked_at = now;
+        s.postgres.state = PostgresState::Running;
+        s.postgres.role = PostgresRole::Primary;
+        s.postgres.writable = true;
+        s.postgres.server = Some(ServerInfo {
             started: "2026-11-20 07:00:39.805522+00:00".to_owned(),
             started_epoch: 1_795_158_039.805_522,
             version: 150_020,
@@ -45,23 +45,21 @@ pub fn primary(now: Moment) -> NodeStatus {
                 sync_state: "async".to_owned(),
                 sync_priority: 0,
             }],
-        }),
-        system_id: Some(SystemId(7_710_145_069_470_500_063)),
-        store_seen: Some((now, 1_795_158_110)),
-        leader_known: true,
-        optime: Some(Lsn(50_331_744)),
-        last_cycle: now,
-        ..NodeStatus::unknown("batman".to_owned(), name("node1"))
-    }
+        });
+        s.postgres.system_id = Some(SystemId(7_710_145_069_470_500_063));
+        s.lease = Some(LeaseStatus { epoch: Epoch(7), until: now + Duration::from_secs(20) });
+        s.store.last_answer = Some((now, 1_795_158_110));
+        s.store.leader_known = true;
+        s.store.optime = Some(Lsn(50_331_744));
+        s.last_cycle = now;
+    })
 }
 
 pub fn replica(now: Moment) -> NodeStatus {
-    let mut status = NodeStatus {
-        role: PostgresRole::Replica,
-        writable: false,
-        lease: None,
-        name: name("node2"),
-        server: Some(ServerInfo {
+    let mut status = changed(primary(now), |s| {
+        s.postgres.role = PostgresRole::Replica;
+        s.postgres.writable = false;
+        s.postgres.server = Some(ServerInfo {
             started: "2026-11-20 07:01:12.537473+00:00".to_owned(),
             started_epoch: 1_795_158_072.537_473,
             version: 150_020,
@@ -75,17 +73,20 @@ pub fn replica(now: Moment) -> NodeStatus {
             },
             replication_state: Some("streaming".to_owned()),
             senders: Vec::new(),
-        }),
-        ..primary(now)
-    };
-    status.tags.published.insert("datacenter".to_owned(), json!("dc1"));
+        });
+        s.lease = None;
+        s.name = name("node2");
+    });
+    status.settings.tags.published.insert("datacenter".to_owned(), json!("dc1"));
     status
 }
 
 /// The replica, with a replay lag of `bytes`.
 pub fn behind(now: Moment, bytes: u64) -> NodeStatus {
     let mut status = replica(now);
-    if let Some(ServerInfo { position: WalPosition::Standby { replayed, .. }, .. }) = &mut status.server {
+    if let Some(ServerInfo { position: WalPosition::Standby { replayed, .. }, .. }) =
+        &mut status.postgres.server
+    {
         *replayed = Some(Lsn(50_331_744 - bytes));
     }
     status
@@ -93,7 +94,11 @@ pub fn behind(now: Moment, bytes: u64) -> NodeStatus {
 
 pub fn standby_leader(now: Moment) -> NodeStatus {
     let lease = primary(now).lease;
-    NodeStatus { role: PostgresRole::StandbyLeader, lease, standby_cluster: true, ..replica(now) }
+    changed(replica(now), |s| {
+        s.postgres.role = PostgresRole::StandbyLeader;
+        s.lease = lease;
+        s.settings.standby_cluster = true;
+    })
 }
 
 /// The cluster as in the captured answer of `/cluster`.
@@ -102,23 +107,29 @@ pub fn view() -> ClusterView {
         conn_url: Some(format!("postgres://127.0.0.1:{port}/postgres")),
         api_url: Some(format!("http://127.0.0.1:{rest}/patroni")),
         state: "running".to_owned(),
-        timeline: Some(Timeline(1)),
+        wal: MemberWal { timeline: Some(Timeline(1)), ..MemberWal::default() },
         ..Member::default()
     };
     let lsn = Some(Lsn(0x0304_86F8));
     let node1 = Member {
         role: "primary".to_owned(),
-        xlog_location: lsn,
-        pending_restart_flag: true,
-        pending_restart: BTreeMap::from([("max_connections".to_owned(), ("50".to_owned(), "60".to_owned()))]),
+        wal: MemberWal { xlog_location: lsn, ..member(30541, 30081).wal },
+        restart: MemberRestart {
+            pending: true,
+            parameters: BTreeMap::from([("max_connections".to_owned(), ("50".to_owned(), "60".to_owned()))]),
+            ..member(30541, 30081).restart
+        },
         ..member(30541, 30081)
     };
     let node2 = Member {
         role: "replica".to_owned(),
-        replication_state: Some("streaming".to_owned()),
-        xlog_location: lsn,
-        receive_lsn: lsn,
-        replay_lsn: lsn,
+        wal: MemberWal {
+            replication_state: Some("streaming".to_owned()),
+            xlog_location: lsn,
+            receive_lsn: lsn,
+            replay_lsn: lsn,
+            ..member(30542, 30082).wal
+        },
         tags: BTreeMap::from([("datacenter".to_owned(), json!("dc1"))]),
         ..member(30542, 30082)
     };

@@ -8,7 +8,7 @@ use api::status::{NodeStatus, PostgresRole, PostgresState};
 use dcs::Moment;
 use serde_json::json;
 
-use crate::fixture::{behind, primary, replica, standby_leader};
+use crate::fixture::{behind, changed, primary, replica, standby_leader};
 
 const NOW: Moment = Moment(1_000_000_000_000);
 
@@ -70,7 +70,7 @@ fn a_standby_leader_leads_without_being_primary() {
 /// P058, P059, P060, P061.
 #[test]
 fn synchronous_and_quorum_standbys_are_told_apart() {
-    let sync = NodeStatus { sync_standby: true, ..replica(NOW) };
+    let sync = changed(replica(NOW), |s| s.replication.sync_standby = true);
     all(
         &sync,
         &[
@@ -84,7 +84,7 @@ fn synchronous_and_quorum_standbys_are_told_apart() {
             ("/replica", 200),
         ],
     );
-    let quorum = NodeStatus { quorum_standby: true, ..replica(NOW) };
+    let quorum = changed(replica(NOW), |s| s.replication.quorum_standby = true);
     all(
         &quorum,
         &[
@@ -128,7 +128,7 @@ fn replication_state_can_be_asked_for() {
         &[("/replica?replication_state=streaming", 200), ("/replica?replication_state=bogus", 503)],
     );
     let mut archive = replica(NOW);
-    archive.server.as_mut().unwrap().replication_state = Some("in archive recovery".to_owned());
+    archive.postgres.server.as_mut().unwrap().replication_state = Some("in archive recovery".to_owned());
     all(&archive, &[("/replica?replication_state=in+archive%20recovery", 200), ("/readiness", 503)]);
 }
 
@@ -136,9 +136,9 @@ fn replication_state_can_be_asked_for() {
 #[test]
 fn tags_of_any_type_can_be_asked_for() {
     let mut status = replica(NOW);
-    status.tags.published.insert("fast".to_owned(), json!(true));
-    status.tags.published.insert("weight".to_owned(), json!(1.4));
-    status.tags.published.insert("nothing".to_owned(), json!(null));
+    status.settings.tags.published.insert("fast".to_owned(), json!(true));
+    status.settings.tags.published.insert("weight".to_owned(), json!(1.4));
+    status.settings.tags.published.insert("nothing".to_owned(), json!(null));
     all(
         &status,
         &[
@@ -156,7 +156,7 @@ fn tags_of_any_type_can_be_asked_for() {
 #[test]
 fn noloadbalance_hides_a_replica_but_not_its_health() {
     let mut status = replica(NOW);
-    status.tags.noloadbalance = true;
+    status.settings.tags.noloadbalance = true;
     all(
         &status,
         &[("/replica", 503), ("/async", 503), ("/read-only", 503), ("/health", 200), ("/readiness", 200)],
@@ -168,36 +168,47 @@ fn noloadbalance_hides_a_replica_but_not_its_health() {
 #[test]
 fn in_pause_without_the_store_the_role_decides() {
     let long_ago = NOW - Duration::from_secs(60);
-    let lost = |status: NodeStatus| NodeStatus {
-        pause: true,
-        lease: None,
-        store_seen: Some((long_ago, 1_795_158_050)),
-        ..status
+    let lost = |status: NodeStatus| {
+        changed(status, |s| {
+            s.settings.pause = true;
+            s.lease = None;
+            s.store.last_answer = Some((long_ago, 1_795_158_050));
+        })
     };
     all(&lost(primary(NOW)), &[("/primary", 200), ("/leader", 200), ("/read-only", 200), ("/sync", 503)]);
     all(&lost(replica(NOW)), &[("/primary", 503), ("/leader", 503), ("/replica", 200), ("/async", 503)]);
     all(&lost(standby_leader(NOW)), &[("/leader", 200), ("/standby-leader", 200), ("/primary", 503)]);
-    let unpaused = NodeStatus { pause: false, ..lost(primary(NOW)) };
+    let unpaused = changed(lost(primary(NOW)), |s| s.settings.pause = false);
     all(&unpaused, &[("/primary", 503), ("/leader", 503)]);
     // If the lease expired during an outage of the store, the role decides. If the lease was taken
     // away, it does not.
-    let mut lapsed = NodeStatus { pause: true, ..primary(NOW) };
+    let mut lapsed = changed(primary(NOW), |s| s.settings.pause = true);
     lapsed.lease.as_mut().unwrap().until = NOW;
     all(&lapsed, &[("/primary", 200)]);
-    let taken = NodeStatus { pause: true, lease: None, ..primary(NOW) };
+    let taken = changed(primary(NOW), |s| {
+        s.settings.pause = true;
+        s.lease = None;
+    });
     all(&taken, &[("/primary", 503)]);
 }
 
 /// P050, stricter than Patroni: a node that cannot take writes is not reported as primary.
 #[test]
 fn a_primary_that_cannot_take_writes_is_not_announced() {
-    let crashed = NodeStatus { writable: false, server: None, state: PostgresState::Crashed, ..primary(NOW) };
+    let crashed = changed(primary(NOW), |s| {
+        s.postgres.writable = false;
+        s.postgres.server = None;
+        s.postgres.state = PostgresState::Crashed;
+    });
     all(&crashed, &[("/primary", 503), ("/", 503), ("/read-write", 503), ("/leader", 200), ("/health", 503)]);
-    let promoting = NodeStatus { writable: false, role: PostgresRole::Promoted, ..primary(NOW) };
+    let promoting = changed(primary(NOW), |s| {
+        s.postgres.writable = false;
+        s.postgres.role = PostgresRole::Promoted;
+    });
     all(&promoting, &[("/primary", 503), ("/leader", 200)]);
-    let stale = NodeStatus { looked: NOW - Duration::from_millis(5001), ..primary(NOW) };
+    let stale = changed(primary(NOW), |s| s.postgres.checked_at = NOW - Duration::from_millis(5001));
     all(&stale, &[("/primary", 503), ("/read-only", 503)]);
-    let fresh = NodeStatus { looked: NOW - Duration::from_millis(5000), ..primary(NOW) };
+    let fresh = changed(primary(NOW), |s| s.postgres.checked_at = NOW - Duration::from_millis(5000));
     all(&fresh, &[("/primary", 200)]);
 }
 
@@ -214,18 +225,18 @@ fn the_primary_check_fails_at_the_lease_deadline() {
 /// Another member may have replaced a leader that reaches neither the store nor the others.
 #[test]
 fn a_leader_that_is_cut_off_takes_no_clients() {
-    let status = NodeStatus { cut_off: true, ..primary(NOW) };
+    let status = changed(primary(NOW), |s| s.failover.cut_off = true);
     all(&status, &[("/primary", 503), ("/leader", 503), ("/read-only", 503), ("/health", 200)]);
 }
 
 /// P062: Postgres counts as running only if it answers SQL and the last check is recent.
 #[test]
 fn health_needs_an_answer_from_sql() {
-    let silent = NodeStatus { server: None, ..replica(NOW) };
+    let silent = changed(replica(NOW), |s| s.postgres.server = None);
     all(&silent, &[("/health", 503), ("/replica", 503), ("/readiness", 503)]);
-    let starting = NodeStatus { state: PostgresState::Starting, ..replica(NOW) };
+    let starting = changed(replica(NOW), |s| s.postgres.state = PostgresState::Starting);
     all(&starting, &[("/health", 503), ("/replica", 503)]);
-    let hung = NodeStatus { looked: NOW - Duration::from_secs(61), ..replica(NOW) };
+    let hung = changed(replica(NOW), |s| s.postgres.checked_at = NOW - Duration::from_secs(61));
     all(&hung, &[("/health", 503), ("/replica", 503)]);
 }
 
@@ -240,7 +251,7 @@ fn liveness_fails_when_the_loop_stops() {
     all(&since(primary(NOW), 41), &[("/liveness", 503)]);
     all(&since(replica(NOW), 69), &[("/liveness", 200)]);
     all(&since(replica(NOW), 71), &[("/liveness", 503)]);
-    all(&NodeStatus { pause: true, ..since(primary(NOW), 500) }, &[("/liveness", 200)]);
+    all(&changed(since(primary(NOW), 500), |s| s.settings.pause = true), &[("/liveness", 200)]);
 }
 
 /// P064.
@@ -256,14 +267,17 @@ fn readiness_needs_streaming_and_little_lag() {
             ("/readiness?mode=write&lag=0", 200),
         ],
     );
-    let mut blind = NodeStatus { store_seen: None, optime: None, ..replica(NOW) };
+    let mut blind = changed(replica(NOW), |s| {
+        s.store.last_answer = None;
+        s.store.optime = None;
+    });
     all(&blind, &[("/readiness", 200)]);
-    if let Some(server) = &mut blind.server
+    if let Some(server) = &mut blind.postgres.server
         && let api::status::WalPosition::Standby { upstream, .. } = &mut server.position
     {
         *upstream = None;
     }
     all(&blind, &[("/readiness", 503)]);
-    blind.failsafe_until = Some(NOW + Duration::from_secs(5));
+    blind.failover.failsafe_until = Some(NOW + Duration::from_secs(5));
     all(&blind, &[("/readiness", 200)]);
 }

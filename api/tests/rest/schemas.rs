@@ -11,7 +11,7 @@ use api::{documents, overview, recording, routes};
 use dcs::{Failover, Moment, Revision, Versioned};
 use serde_json::{Value, json};
 
-use crate::fixture::{name, primary, replica, view};
+use crate::fixture::{changed, name, primary, replica, view};
 
 const NOW: Moment = Moment(1_000_000_000_000);
 
@@ -91,36 +91,35 @@ impl SchemaChecker {
 fn full(mut status: NodeStatus) -> NodeStatus {
     let retrying = Retrying { what: "x".to_owned(), ..Retrying::default() };
     let text = || "x".to_owned();
-    status.guard = FencerStatus { last: Some(FencerKill::default()), ..FencerStatus::default() };
+    status.failover.fencer = FencerStatus { last: Some(FencerKill::default()), ..FencerStatus::default() };
     if let Some(WalPosition::Standby { replayed_at, .. }) =
-        status.server.as_mut().map(|server| &mut server.position)
+        status.postgres.server.as_mut().map(|server| &mut server.position)
     {
         *replayed_at = Some((text(), 1.0));
     }
     status.why.obstacles = [(name("node1"), None), (name("node2"), Some(text()))].into();
-    NodeStatus {
-        pause: true,
-        sync_standby: true,
-        quorum_standby: true,
-        leader_known: false,
-        failsafe_until: Some(Moment(NOW.0 + 1)),
-        pending_restart_flag: true,
-        pending_restart: [("max_connections".to_owned(), (text(), text()))].into(),
-        scheduled_restart: Some(json!({"postgres_version": "16.1", "schedule": "x", "role": "replica",
-            "restart_pending": true, "timeout": 5, "postmaster_start_time": "x"})),
-        watchdog_failed: true,
-        waits_for_store: true,
-        no_room: true,
-        low_settings: true,
-        restored_backup: true,
-        withheld: text(),
-        untested: text(),
-        copying: text(),
-        copy_failed: text(),
-        logical_slots: Some(vec![text()]),
-        retrying: vec![retrying],
-        ..status
-    }
+    changed(status, |s| {
+        s.settings.pause = true;
+        s.replication.sync_standby = true;
+        s.replication.quorum_standby = true;
+        s.replication.copying = text();
+        s.replication.copy_failed = text();
+        s.replication.logical_slots = Some(vec![text()]);
+        s.store.leader_known = false;
+        s.store.never_answered = true;
+        s.failover.failsafe_until = Some(Moment(NOW.0 + 1));
+        s.failover.watchdog_failed = true;
+        s.failover.low_settings = true;
+        s.failover.restored_backup = true;
+        s.failover.withheld = text();
+        s.restart.pending = true;
+        s.restart.parameters = [("max_connections".to_owned(), (text(), text()))].into();
+        s.restart.scheduled = Some(json!({"postgres_version": "16.1", "schedule": "x", "role": "replica",
+            "restart_pending": true, "timeout": 5, "postmaster_start_time": "x"}));
+        s.postgres.disk_full = true;
+        s.postgres.untested = text();
+        s.retrying = vec![retrying];
+    })
 }
 
 #[test]
@@ -147,8 +146,8 @@ fn the_schemas_are_those_of_the_documents() {
     };
     cluster.failover = Some(Versioned { value: wish, revision: Revision(1) });
     cluster.config = Some(Versioned { value: json!({"pause": true}), revision: Revision(1) });
-    let restart = full(primary(NOW)).scheduled_restart;
-    cluster.members.values_mut().for_each(|member| member.scheduled_restart.clone_from(&restart));
+    let restart = full(primary(NOW)).restart.scheduled;
+    cluster.members.values_mut().for_each(|member| member.restart.scheduled.clone_from(&restart));
     judge.accept("Cluster", &documents::cluster(&cluster, "batman"));
     judge.accept("Members", &documents::members(&cluster));
     let backup = BackupEntry {

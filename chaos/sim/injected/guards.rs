@@ -17,10 +17,10 @@ use crate::World;
 impl World {
     /// Changes the observation according to the injected fault.
     pub(crate) fn blind(&self, name: &NodeName, seen: &mut Observation) {
-        let Some(fault) = self.planted.filter(|_| !self.quiet) else { return };
+        let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         match fault {
             InjectedBug::SilentIsStandby if seen.postgres.running.is_none() => {
-                if let DataDirState::Present(control) = &mut seen.data {
+                if let DataDirState::Present(control) = &mut seen.storage.data {
                     control.standby_signal = true;
                 }
             }
@@ -38,31 +38,35 @@ impl World {
                     .map(|(name, _)| name.clone())
                     .collect();
                 if let Some(view) = &mut seen.store.view {
-                    Arc::make_mut(view).voters.retain(|voter| voter == name || answered.contains(voter));
+                    Arc::make_mut(view)
+                        .failsafe
+                        .voters
+                        .retain(|voter| voter == name || answered.contains(voter));
                 }
             }
             InjectedBug::RecordUnseen => seen.failsafe.unconfirmed.clear(),
             // Without voters, the rule of Patroni applies: a candidate needs no votes.
             InjectedBug::VotesUnneeded if seen.lease.is_none() => {
                 if let Some(view) = &mut seen.store.view {
-                    Arc::make_mut(view).voters.clear();
+                    Arc::make_mut(view).failsafe.voters.clear();
                 }
             }
             InjectedBug::RemainsAreData
-                if matches!(seen.data, DataDirState::Unfinished(Unfinished::Bootstrap)) =>
+                if matches!(seen.storage.data, DataDirState::Unfinished(Unfinished::Bootstrap)) =>
             {
                 if let Some(dir) = &self.nodes[name].server.dir {
-                    seen.data = DataDirState::Present(ControlData { standby_signal: false, ..dir.control() });
+                    seen.storage.data =
+                        DataDirState::Present(ControlData { standby_signal: false, ..dir.control() });
                 }
             }
             InjectedBug::LagForgotten => {
-                Arc::make_mut(&mut seen.settings).maximum_lag_on_failover = u64::MAX;
+                Arc::make_mut(&mut seen.settings).failover.maximum_lag = u64::MAX;
             }
             InjectedBug::FloorForgotten => seen.postgres.catch_up_to = None,
             InjectedBug::RemnantsForgotten if seen.postgres.process == ProcessState::Remnants => {
                 seen.postgres.process = ProcessState::Gone;
             }
-            InjectedBug::EmptyIsNew if seen.data == DataDirState::Empty => {
+            InjectedBug::EmptyIsNew if seen.storage.data == DataDirState::Empty => {
                 if let Some(view) = &mut seen.store.view
                     && matches!(view.initialize, Initialize::Done(_))
                 {
@@ -74,7 +78,9 @@ impl World {
                 seen.postgres.frozen = false;
             }
             InjectedBug::IdentityForgotten => {
-                if let (DataDirState::Present(control), Some(view)) = (&seen.data, &mut seen.store.view) {
+                if let (DataDirState::Present(control), Some(view)) =
+                    (&seen.storage.data, &mut seen.store.view)
+                {
                     let same = Initialize::Done(control.system_id);
                     if matches!(view.initialize, Initialize::Done(_)) {
                         Arc::make_mut(view).initialize = same;
@@ -96,7 +102,7 @@ impl World {
             InjectedBug::SummonsIgnored => seen.requests.detach = None,
             InjectedBug::RefusalForgotten => seen.sync.refused = None,
             InjectedBug::PrimaryForgotten if seen.postgres.process == ProcessState::Gone => {
-                if let DataDirState::Present(control) = &mut seen.data {
+                if let DataDirState::Present(control) = &mut seen.storage.data {
                     control.standby_signal = true;
                 }
             }
@@ -106,7 +112,7 @@ impl World {
                 }
             }
             InjectedBug::CheckpointForgotten => {
-                if let Some(history) = &mut seen.timelines.leader {
+                if let Some(history) = &mut seen.storage.timelines.leader {
                     history.settled = true;
                 }
             }
@@ -116,7 +122,7 @@ impl World {
 
     /// Changes the decision according to the injected fault.
     pub(crate) fn pervert(&self, name: &NodeName, seen: &Observation, decision: &mut Decision) {
-        let Some(fault) = self.planted.filter(|_| !self.quiet) else { return };
+        let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         let was_primary = self.nodes[name].server.dir.as_ref().is_some_and(|dir| !dir.signal);
         match fault {
             InjectedBug::StartsAsPrimary if was_primary => {
@@ -198,11 +204,11 @@ fn falsify_answers(fault: InjectedBug, seen: &mut Observation) {
             }
         }
         InjectedBug::FormerLeaderHeeded => {
-            answers(seen).for_each(|answer| answer.replicates_from_epoch = None);
+            answers(seen).for_each(|answer| answer.epochs.replicates_from = None);
         }
         InjectedBug::SilenceUnconfirmed => {
             let leader = seen.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
-            answers(seen).for_each(|answer| answer.silent_leader_epoch = leader);
+            answers(seen).for_each(|answer| answer.epochs.silent_leader = leader);
         }
         InjectedBug::DataUnasked => answers(seen).for_each(|answer| answer.system_id = None),
         _ => {}

@@ -372,7 +372,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
 impl World {
     /// Adds the injected fault to a cycle of n2, a replica in every script, or of n1, the leader.
     pub(super) fn plant(&mut self, name: &NodeName) {
-        let Some(fault) = self.planted.filter(|_| !self.quiet) else { return };
+        let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         let leader = name.as_str() == "n1" && self.nodes[name].server.writable();
         let replica = name.as_str() == "n2" && !self.nodes[name].server.primary;
         let source = NodeName::new("n1").expect("a name");
@@ -394,7 +394,7 @@ impl World {
                     server.start(false, None);
                 }
             }
-            InjectedBug::NothingStreams if replica => self.node(name).server.frozen = true,
+            InjectedBug::NothingStreams if replica => self.node(name).server.standby.frozen = true,
             InjectedBug::ReleaseEarly if leader => self.release(name, None),
             InjectedBug::TwinTimeline if replica => {
                 let branches =

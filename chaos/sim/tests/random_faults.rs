@@ -11,7 +11,7 @@ const SEEDS: u64 = 150;
 /// Returns the first broken rule of a seed.
 fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {
     let (world, _) = run::live(seed, &random_script::script(seed, 10), false, fault);
-    world.violations.into_iter().next()
+    world.outcome.violations.into_iter().next()
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if seen.requests.shutdown.is_some() {
         return Some(Decision::act(seen, memory.clone(), Reason::LeaveRunning, [Step::Exit { code: 0 }]));
     }
-    if let DataDirState::Present(control) = &seen.data
+    if let DataDirState::Present(control) = &seen.storage.data
         && let Some(because) = system_id::mismatch(&seen.view(), control)
     {
         return Some(wait(seen, memory, because));

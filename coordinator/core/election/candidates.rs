@@ -33,7 +33,7 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
     if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
         return Some(obstacle);
     }
-    if !matches!(seen.data, DataDirState::Present(_)) {
+    if !matches!(seen.storage.data, DataDirState::Present(_)) {
         return Some(Obstacle::NoData);
     }
     let Some(running) = &seen.postgres.running else {
@@ -64,14 +64,14 @@ fn position_obstacle(
     timeline: Option<Timeline>,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    let limit = seen.settings.maximum_lag_on_failover;
+    let limit = seen.settings.failover.maximum_lag;
     let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
     if !ignore_lag && bytes > limit {
         return Some(Obstacle::Lag { bytes, limit });
     }
     let cluster = view.timeline();
     let own = timeline.unwrap_or_default();
-    if seen.settings.check_timeline && seen.settings.standby_cluster.is_none() && own < cluster {
+    if seen.settings.failover.check_timeline && seen.settings.standby_cluster.is_none() && own < cluster {
         return Some(Obstacle::OldTimeline { own, cluster });
     }
     None
@@ -109,16 +109,16 @@ fn answered_obstacle(
     if forbids_leading(&answer.tags) {
         return Some(Obstacle::Nofailover);
     }
-    if answer.watchdog_failed {
+    if answer.limits.watchdog_failed {
         return Some(Obstacle::Watchdog);
     }
-    if let Some(why) = &answer.withheld {
+    if let Some(why) = &answer.limits.withheld {
         return Some(Obstacle::Withheld(why.clone()));
     }
     if answer.state != "running" {
         return Some(Obstacle::NotRunning(answer.state.clone()));
     }
-    if answer.low_settings {
+    if answer.limits.low_settings {
         return Some(Obstacle::LowSettings);
     }
     position_obstacle(seen, view, answer.position, answer.timeline, ignore_lag)
@@ -136,7 +136,7 @@ fn published_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -
     if member.state != "running" {
         return Some(Obstacle::NotRunning(member.state.clone()));
     }
-    position_obstacle(seen, view, member.xlog_location, member.timeline, false)
+    position_obstacle(seen, view, member.wal.xlog_location, member.wal.timeline, false)
 }
 
 /// Bytes of WAL that a standby replays in about one second. Smaller differences between members do
@@ -217,7 +217,7 @@ pub fn holders(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName
 /// Returns an eligible member that answered recently and has flushed all WAL of this stopped
 /// server.
 pub fn complete_candidate(seen: &Observation) -> Option<NodeName> {
-    let DataDirState::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
     holders(seen, control.timeline, control.end?).into_iter().find(|name| lately(seen, name))
 }
 
@@ -266,7 +266,7 @@ pub fn has_stopped_candidate(seen: &Observation) -> bool {
 
 /// True if this member reported that it has no free disk space either.
 fn is_full(seen: &Observation, name: &NodeName) -> bool {
-    matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(PeerReply::Answered(_, answer)) if answer.no_room)
+    matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(PeerReply::Answered(_, answer)) if answer.limits.disk_full)
 }
 
 #[cfg(test)]
@@ -274,6 +274,7 @@ mod tests {
     use alloc::string::ToString;
     use alloc::sync::Arc;
     use alloc::vec;
+    use api::peer::PeerLimits;
 
     use config::ClusterConfig;
     use dcs::{Member, StatusRecord};
@@ -291,9 +292,27 @@ mod tests {
         view.members.insert(name("n4"), Member { state: "stopped".to_string(), ..running.clone() });
         let missing = "matriarch-fencer is missing".to_string();
         let answers = [
-            ("n5", PeerAnswer { withheld: Some(missing.clone()), ..PeerAnswer::default() }),
-            ("n6", PeerAnswer { low_settings: true, ..PeerAnswer::default() }),
-            ("n7", PeerAnswer { watchdog_failed: true, ..PeerAnswer::default() }),
+            (
+                "n5",
+                PeerAnswer {
+                    limits: PeerLimits { withheld: Some(missing.clone()), ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
+            (
+                "n6",
+                PeerAnswer {
+                    limits: PeerLimits { low_settings: true, ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
+            (
+                "n7",
+                PeerAnswer {
+                    limits: PeerLimits { watchdog_failed: true, ..PeerLimits::default() },
+                    ..PeerAnswer::default()
+                },
+            ),
         ];
         let mut peers = BTreeMap::new();
         for (member, answer) in answers {

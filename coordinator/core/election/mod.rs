@@ -33,7 +33,7 @@ use crate::{bootstrap, failsafe, replica, step_down, store_rollback, timeline};
 /// Decides while the leader lease is free.
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let view = seen.view();
-    let control = match &seen.data {
+    let control = match &seen.storage.data {
         DataDirState::Empty => return bootstrap::vacant(seen, memory, &view),
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
         DataDirState::Unfinished(Unfinished::Rewind) => {
@@ -194,7 +194,7 @@ fn yields(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(No
 fn backs_off(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let (since, (_, standby)) = (memory.election.lease_free_since?, seen.standby()?);
     let flowed = memory.election.last_wal.map_or(since, |(_, when)| when.max(since));
-    let until = (flowed + seen.settings.loop_wait).min(since + seen.settings.primary_race_backoff);
+    let until = (flowed + seen.settings.loop_wait).min(since + seen.settings.failover.primary_race_backoff);
     (standby.streaming && seen.now < until).then_some(until)
 }
 
@@ -261,7 +261,7 @@ fn better_placed(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
         if !candidate::must_compare_with(seen, view, name) {
             continue;
         }
-        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || answer.watchdog_failed {
+        if forbids_leading(&member.tags) || forbids_leading(&answer.tags) || answer.limits.watchdog_failed {
             continue;
         }
         let theirs = answer.position.unwrap_or_default();

@@ -27,10 +27,10 @@ const AGAIN: Duration = Duration::from_millis(250);
 #[must_use]
 pub fn fencer_terms(seen: &Observation) -> Option<(HeldLease, Option<Duration>)> {
     let starts_nothing = seen.jobs.running.as_ref().is_none_or(|job| job.task == Task::Checkpoint);
-    let is_on = !seen.settings.pause && !seen.settings.failure_timeout.is_zero();
+    let is_on = !seen.settings.pause && !seen.settings.failover.failure_timeout.is_zero();
     let held = seen.lease.filter(|_| is_on && starts_nothing && seen.holds_lease() && seen.is_primary())?;
     // After `matriarchctl handover`, the next daemon has time until the end of the lease.
-    Some((held, seen.requests.shutdown.is_none().then_some(seen.settings.failure_timeout)))
+    Some((held, seen.requests.shutdown.is_none().then_some(seen.settings.failover.failure_timeout)))
 }
 
 /// Has the Postgres of the leader `name` killed, and then deletes its key. Returns `None` if the

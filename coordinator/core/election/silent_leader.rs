@@ -29,7 +29,7 @@ const MEMBERS: usize = 3;
 /// Returns the observation in which a leader counts as asked, without an answer, if its host is
 /// silent or its daemon does not act. No decision then waits for it.
 pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
-    let timeout = seen.settings.failure_timeout;
+    let timeout = seen.settings.failover.failure_timeout;
     let host = &seen.leader_host;
     let silent = host.silence.as_ref().filter(|silence| silence.lasts(seen.now, timeout));
     let absent = host.fencer.as_ref().map(|answer| &answer.leader);
@@ -45,7 +45,7 @@ pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
 /// Returns when the leader has been silent for long enough. `None` if this node hears it.
 pub fn due(seen: &Observation, name: &NodeName) -> Option<Moment> {
     let silence = seen.leader_host.silence.as_ref().filter(|silence| silence.leader == *name)?;
-    let timeout = seen.settings.failure_timeout;
+    let timeout = seen.settings.failover.failure_timeout;
     (!timeout.is_zero()).then(|| silence.since + timeout)
 }
 
@@ -110,7 +110,7 @@ fn confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epo
     let mut silent = 1;
     for other in view.members.keys().filter(|other| **other != seen.me.name && *other != name) {
         match seen.peers.get(other).map(|peer| &peer.answer) {
-            Some(PeerReply::Answered(_, answer)) if answer.silent_leader_epoch == Some(epoch) => silent += 1,
+            Some(PeerReply::Answered(_, answer)) if answer.epochs.silent_leader == Some(epoch) => silent += 1,
             Some(PeerReply::Nothing) => {}
             _ => return false,
         }
@@ -133,7 +133,7 @@ const CUT_OFF: Duration = Duration::from_secs(2);
 /// True if standbys may replace this leader before its lease ends.
 pub fn is_replaceable(seen: &Observation) -> bool {
     let settings = &seen.settings;
-    let waits = primary::mode(seen) != SynchronousMode::Off && !settings.failure_timeout.is_zero();
+    let waits = primary::mode(seen) != SynchronousMode::Off && !settings.failover.failure_timeout.is_zero();
     waits && !settings.pause && seen.view().members.len() >= MEMBERS
 }
 

@@ -28,7 +28,7 @@ pub fn without_data(seen: &Observation, memory: Memory, why: &str) -> Decision {
 /// Postgres stopped while this node holds the lease. Restarts it here if recovery is quick enough;
 /// otherwise lets another member lead.
 pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
-    let DataDirState::Present(control) = &seen.data else {
+    let DataDirState::Present(control) = &seen.storage.data else {
         return without_data(seen, memory, "the data directory is not usable");
     };
     if let Some(obstacle) = stale_key::overtaken(seen, &seen.view(), control) {
@@ -121,8 +121,8 @@ pub fn recovery(control: &ControlData) -> Duration {
 
 /// True if the estimated recovery takes longer than `primary_start_timeout` (at least 1 s).
 fn too_slow(seen: &Observation, control: &ControlData) -> bool {
-    let budget = seen.settings.primary_start_timeout.max(Duration::from_secs(1));
-    seen.settings.primary_start_timeout.is_zero() || recovery(control) > budget
+    let budget = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
+    seen.settings.failover.primary_start_timeout.is_zero() || recovery(control) > budget
 }
 
 /// How long to wait for a postmaster that was stopped by a signal (`SIGSTOP`): it may be continued
@@ -134,14 +134,14 @@ const FROZEN: Duration = Duration::from_secs(1);
 /// stopped the postmaster.
 pub fn silent(seen: &Observation, memory: Memory) -> Decision {
     // A promotion needs a login, so only a primary can continue without one.
-    let primary = matches!(&seen.data, DataDirState::Present(control) if !control.standby_signal);
+    let primary = matches!(&seen.storage.data, DataDirState::Present(control) if !control.standby_signal);
     if let Some(why) = seen.postgres.locked_out.clone().filter(|_| primary) {
         return Decision::wait(seen, memory, Reason::LockedOut(why));
     }
     let frozen = seen.postgres.frozen;
-    let recovers = matches!(&seen.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
+    let recovers = matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
-    let patience = seen.settings.primary_start_timeout.max(Duration::from_secs(1));
+    let patience = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
     let budget = match frozen {
         true => FROZEN,
         false if recovers && primary => patience,
@@ -153,7 +153,7 @@ pub fn silent(seen: &Observation, memory: Memory) -> Decision {
     }
     // A standby may need a primary to become consistent, and other members may wait for this
     // leader. Release the lease, so that they can elect the best standby.
-    let standby = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal);
+    let standby = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal);
     if spent && standby && candidates::has_stopped_candidate(seen) {
         return give_up(seen, memory, Reason::NeverConsistent);
     }

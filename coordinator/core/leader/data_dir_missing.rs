@@ -23,7 +23,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub fn holds<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a String> {
     let asked_for = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }));
     let idle = seen.postgres.process == ProcessState::Gone && !seen.holds_lease();
-    seen.disk.deleted.as_ref().filter(|_| idle && !asked_for)
+    seen.storage.disk.deleted.as_ref().filter(|_| idle && !asked_for)
 }
 
 /// Decides while this node holds the lease and Postgres still runs. A fast shutdown sends the

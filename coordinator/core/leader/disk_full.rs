@@ -23,7 +23,7 @@ const CALM: Duration = Duration::from_secs(60);
 /// Hands leadership to a member that has free disk space, if there is one.
 pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let lately = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < CALM);
-    if !seen.disk.full || lately || !candidates::candidate_has_space(seen) {
+    if !seen.storage.disk.full || lately || !candidates::candidate_has_space(seen) {
         return None;
     }
     let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };
@@ -34,7 +34,7 @@ pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
 
 /// Returns the reason that a leader without free disk space reports.
 pub fn alone(seen: &Observation) -> Option<Reason> {
-    seen.disk.full.then(|| match peers::all_asked(seen, AGAIN * 2) {
+    seen.storage.disk.full.then(|| match peers::all_asked(seen, AGAIN * 2) {
         true => Reason::NoRoom { obstacles: candidates::obstacles_text(seen) },
         false => Reason::NoRoomHandOver,
     })
@@ -42,10 +42,10 @@ pub fn alone(seen: &Observation) -> Option<Reason> {
 
 /// Asks if another member has free disk space.
 pub fn ask(seen: &Observation) -> Option<Step> {
-    if seen.disk.full { peers::ask_again(seen, AGAIN) } else { None }
+    if seen.storage.disk.full { peers::ask_again(seen, AGAIN) } else { None }
 }
 
 /// Returns when to ask again.
 pub fn again(seen: &Observation) -> Option<Moment> {
-    seen.disk.full.then(|| seen.now + AGAIN)
+    seen.storage.disk.full.then(|| seen.now + AGAIN)
 }

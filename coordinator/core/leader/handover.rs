@@ -32,7 +32,7 @@ fn without_request(seen: &Observation) -> Reason {
     match seen.me.withheld.first() {
         _ if seen.requests.shutdown.is_some() => Reason::Stopping,
         Some(why) => Reason::Withheld(why.clone()),
-        None if seen.disk.full => Reason::NoRoomHandOver,
+        None if seen.storage.disk.full => Reason::NoRoomHandOver,
         None => Reason::Withheld(String::from("the reason has ended, but the handover had begun")),
     }
 }
@@ -69,7 +69,7 @@ pub fn go_on(
         let mode = if failed || withheld { StopMode::Fast } else { StopMode::Handover };
         return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
     }
-    let control = match &seen.data {
+    let control = match &seen.storage.data {
         DataDirState::Present(control) => control,
         DataDirState::Unseen => return Decision::wait(seen, memory, because),
         _ => return step_down::release(seen, memory, because, None),
@@ -105,7 +105,7 @@ fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>)
 
 /// Returns the next leader while this server has written its shutdown checkpoint but still runs.
 pub fn next_leader(seen: &Observation, memory: &Memory) -> Option<NodeName> {
-    let DataDirState::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
     let candidate = match &memory.intent {
         Some(StopIntent::HandOver { candidate, .. }) => candidate.as_deref(),
         _ => None,

@@ -30,7 +30,7 @@ fn turning(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<
     // switched.
     let replicates_from_epoch = |name: &&NodeName| {
         answer(seen, name)
-            .and_then(|answer| answer.replicates_from_epoch)
+            .and_then(|answer| answer.epochs.replicates_from)
             .is_none_or(|epoch| epoch == held.epoch)
     };
     let (turned, turning): (BTreeSet<&NodeName>, BTreeSet<&NodeName>) =

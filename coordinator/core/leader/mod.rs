@@ -56,11 +56,11 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         return handover::go_on(seen, memory, None, None, seen.now);
     }
     if let Some(what) =
-        seen.disk.deleted.as_ref().filter(|_| seen.postgres.process == ProcessState::Postmaster)
+        seen.storage.disk.deleted.as_ref().filter(|_| seen.postgres.process == ProcessState::Postmaster)
     {
         return data_dir_missing::lead(seen, memory, what);
     }
-    if let (DataDirState::Present(control), ProcessState::Gone) = (&seen.data, seen.postgres.process)
+    if let (DataDirState::Present(control), ProcessState::Gone) = (&seen.storage.data, seen.postgres.process)
         && let Some(because) = system_id::mismatch(&seen.view(), control)
     {
         // The data directory belongs to another cluster. Do not serve clients from it under this
@@ -68,7 +68,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         return give_up(seen, memory, because);
     }
     let read_again = read_again(seen, &memory);
-    match &seen.data {
+    match &seen.storage.data {
         _ if read_again.is_some() => {}
         DataDirState::Empty => return crash::without_data(seen, memory, "the data directory is gone"),
         DataDirState::Damaged(why) if seen.postgres.process == ProcessState::Postmaster => {
@@ -113,7 +113,7 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
         (ProcessState::Gone, _) => crash::stopped(seen, memory, epoch),
         (_, Some(running)) if running.standby.is_none() => serve(seen, memory, epoch, running),
         // The decision for a standby depends on its control file, which was not read yet.
-        (_, Some(_)) if !matches!(seen.data, DataDirState::Present(_)) => {
+        (_, Some(_)) if !matches!(seen.storage.data, DataDirState::Present(_)) => {
             Decision::wait(seen, memory, Reason::LookFirst)
         }
         (_, Some(_)) => promote::promote(seen, memory, epoch),

@@ -32,8 +32,8 @@ pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
         && memory.sync.replaced_record.is_none();
     // In pause, a stopped server would not be started again.
     let free = memory.store.known.led == Some(epoch) && !seen.settings.pause && memory.intent != tried(epoch);
-    let latest =
-        view.claim == running.timeline && timeline::used(seen, memory, Some(epoch)) <= running.timeline;
+    let latest = view.claim.timeline == running.timeline
+        && timeline::used(seen, memory, Some(epoch)) <= running.timeline;
     // A data directory restored from an old copy lacks WAL that others have on the same timeline.
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
         PeerReply::Answered(_, answer) => answer.position,
@@ -42,8 +42,7 @@ pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
     let complete = answers.chain(view.status.optime).all(|position| position <= running.position);
     // The restart repeats recovery from the last redo point, so it must be short. A promotion needs
     // none.
-    let quick =
-        matches!(&seen.data, DataDirState::Present(control) if crash::recovery(control) <= crash::TAKEOVER);
+    let quick = matches!(&seen.storage.data, DataDirState::Present(control) if crash::recovery(control) <= crash::TAKEOVER);
     (free && alone && latest && complete && quick).then(|| {
         let mut memory = memory.clone();
         memory.intent = tried(epoch);

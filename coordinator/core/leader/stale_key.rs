@@ -35,7 +35,7 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     if let Some(why) = seen.me.withheld.first().filter(|_| !seen.may_write()) {
         return hand_back(seen, memory, &view, Reason::NotEligible(Obstacle::Withheld(why.clone())));
     }
-    let (Some(leader), DataDirState::Present(control)) = (&view.leader, &seen.data) else {
+    let (Some(leader), DataDirState::Present(control)) = (&view.leader, &seen.storage.data) else {
         return Decision::wait(seen, memory, Reason::NothingToOffer);
     };
     if let Some(because) = system_id::mismatch(&view, control) {

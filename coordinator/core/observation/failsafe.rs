@@ -41,9 +41,9 @@ impl FailsafeVoters {
     /// Returns the members that the store names. `None` if the leader must stop without the store.
     #[must_use]
     pub fn of(view: &ClusterView) -> Option<Self> {
-        let record = view.failsafe.as_ref().filter(|record| !record.is_empty())?;
-        let majority = !view.voters.is_empty();
-        let names = if majority { view.voters.clone() } else { record.keys().cloned().collect() };
+        let record = view.failsafe.members.as_ref().filter(|record| !record.is_empty())?;
+        let majority = !view.failsafe.voters.is_empty();
+        let names = if majority { view.failsafe.voters.clone() } else { record.keys().cloned().collect() };
         Some(Self { names, majority })
     }
 

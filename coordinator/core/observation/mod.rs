@@ -39,12 +39,9 @@ pub struct Observation {
     pub lease: Option<HeldLease>,
     /// The local Postgres.
     pub postgres: Postgres,
-    /// The data directory.
-    pub data: DataDirState,
-    /// The disk with the data directory.
-    pub disk: DiskState,
-    /// Timeline histories.
-    pub timelines: Timelines,
+    /// The local data directory, its disk, and the timeline histories.
+    #[serde(flatten)]
+    pub storage: Storage,
     /// Set if a person started the local server and no member of this cluster has led with it. It
     /// must not be stopped yet.
     pub takeover: Option<TakeoverState>,
@@ -57,6 +54,17 @@ pub struct Observation {
     pub leader_host: LeaderHost,
     /// Requests to this node.
     pub requests: OpenRequests,
+}
+
+/// The local data directory, its disk, and the timeline histories.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Storage {
+    /// The data directory.
+    pub data: DataDirState,
+    /// The disk with the data directory.
+    pub disk: DiskState,
+    /// Timeline histories.
+    pub timelines: Timelines,
 }
 
 /// The disk with the data directory.
@@ -337,7 +345,7 @@ impl Observation {
     /// this daemon, its files show that.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        match (&self.postgres.running, &self.data) {
+        match (&self.postgres.running, &self.storage.data) {
             (Some(running), _) => running.standby.is_none(),
             (None, DataDirState::Present(control)) => {
                 let serves =
@@ -351,7 +359,7 @@ impl Observation {
     /// Returns the timeline of the local server, or the one on which its WAL ends. 0 if unknown.
     #[must_use]
     pub fn timeline(&self) -> Timeline {
-        match (&self.postgres.running, &self.data) {
+        match (&self.postgres.running, &self.storage.data) {
             (Some(running), _) => running.timeline,
             (None, DataDirState::Present(control)) => control.reached(),
             _ => Timeline::default(),
@@ -362,7 +370,7 @@ impl Observation {
     /// `standby.signal` counts as a primary (F113).
     #[must_use]
     pub fn may_write(&self) -> bool {
-        match (&self.postgres.running, self.postgres.process, &self.data) {
+        match (&self.postgres.running, self.postgres.process, &self.storage.data) {
             (Some(running), ..) => running.standby.is_none(),
             (None, ProcessState::Postmaster, DataDirState::Present(control)) => !control.standby_signal,
             _ => false,

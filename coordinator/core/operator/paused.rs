@@ -19,7 +19,8 @@ use crate::{election, failsafe, peers, replica, slots, step_down, timeline};
 /// Decides while the cluster is paused.
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let decision = judge(seen, memory);
-    let down = seen.postgres.process == ProcessState::Gone && matches!(seen.data, DataDirState::Present(_));
+    let down =
+        seen.postgres.process == ProcessState::Gone && matches!(seen.storage.data, DataDirState::Present(_));
     match decision.because {
         Reason::Paused if down => Decision { because: Reason::PausedDown, ..decision },
         _ => decision,
@@ -95,7 +96,7 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
 fn vacant(seen: &Observation, mut memory: Memory) -> Decision {
     let view = seen.view();
     let named = named_now(seen, &view);
-    let on_disk = match &seen.data {
+    let on_disk = match &seen.storage.data {
         DataDirState::Present(control) => Some(control.system_id),
         _ => None,
     };

@@ -39,7 +39,7 @@ fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Op
         // Wait until the data directory was read: it shows if the server was stopped during a
         // pause.
         RequestedAction::Restart { .. }
-            if seen.data == DataDirState::Unseen && seen.postgres.process == ProcessState::Gone =>
+            if seen.storage.data == DataDirState::Unseen && seen.postgres.process == ProcessState::Gone =>
         {
             None
         }
@@ -58,7 +58,7 @@ fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Op
             let waits = leave::before_stopping(seen, memory);
             Some(waits.unwrap_or_else(|| restart(seen, memory.clone(), request.id, *timeout)))
         }
-        RequestedAction::Reinitialize { entry: Some(_), .. } if seen.data == DataDirState::Empty => {
+        RequestedAction::Reinitialize { entry: Some(_), .. } if seen.storage.data == DataDirState::Empty => {
             let why = "its data directory is missing, and a new copy is made: ask again when it streams";
             let step = Step::Answer(request.id, RequestReply::Refused(why.into()));
             Some(Decision::act(seen, memory.clone(), Reason::Reinitialize, [step]))
@@ -122,7 +122,7 @@ fn restart_fits(seen: &Observation, wish: &RequestedAction) -> bool {
         seen.postgres.process == ProcessState::Postmaster && role.is_none() && below_version.is_none();
     filters_fit(seen, wish)
         && (seen.postgres.running.is_some() || silent)
-        && matches!(seen.data, DataDirState::Present(_))
+        && matches!(seen.storage.data, DataDirState::Present(_))
 }
 
 fn has_role(seen: &Observation, role: &str) -> bool {
@@ -171,7 +171,7 @@ pub fn may_reinitialize(seen: &Observation, id: u64, consent: &ReinitCheck) -> R
         return ReinitVerdict::Say(Step::Answer(id, RequestReply::NoLeader));
     }
     match consent {
-        _ if seen.data == DataDirState::Empty => ReinitVerdict::Goes,
+        _ if seen.storage.data == DataDirState::Empty => ReinitVerdict::Goes,
         ReinitCheck::Given => ReinitVerdict::Goes,
         ReinitCheck::Asked => ReinitVerdict::Waits,
         ReinitCheck::Unasked => ReinitVerdict::Say(Step::SeekConsent(id)),

@@ -43,11 +43,11 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
     if begun.is_some() && seen.postgres.running.is_some() {
         return answer(RequestReply::Restarted);
     }
-    let DataDirState::Present(control) = &seen.data else { return None };
+    let DataDirState::Present(control) = &seen.storage.data else { return None };
     if !seen.settings.pause || seen.postgres.running.is_some() {
         return None;
     }
-    let patience = timeout.unwrap_or_else(|| seen.settings.primary_start_timeout.max(A_START));
+    let patience = timeout.unwrap_or_else(|| seen.settings.failover.primary_start_timeout.max(A_START));
     let starts = |task: &Task| {
         matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. } | Task::KillRemnants)
     };

@@ -140,14 +140,14 @@ fn interrupted_by_ending(seen: &Observation, job: &Job) -> bool {
         // Cancel a rewind only before it has changed the data directory.
         Task::Rewind { .. } => {
             seen.requests.shutdown.is_some()
-                && !matches!(seen.data, DataDirState::Unfinished(Unfinished::Rewind))
+                && !matches!(seen.storage.data, DataDirState::Unfinished(Unfinished::Rewind))
         }
         Task::Promote { .. } => seen.requests.shutdown == Some(RequestedAction::Stop),
         // A restored backup may recover for hours, or pause until an operator has checked it. It
         // continues at the next start.
         Task::RestartInPlace { .. } | Task::FirstStart { .. } => {
             seen.requests.shutdown.is_some()
-                && matches!(&seen.data, DataDirState::Present(control) if control.recovery_signal)
+                && matches!(&seen.storage.data, DataDirState::Present(control) if control.recovery_signal)
         }
         Task::Initdb
         | Task::CloneRemote
@@ -181,7 +181,7 @@ fn start_budget(seen: &Observation, task: &Task) -> Duration {
         Task::Promote { .. } => Duration::from_secs(60),
         _ => Duration::from_secs(1),
     };
-    seen.settings.primary_start_timeout.max(least)
+    seen.settings.failover.primary_start_timeout.max(least)
 }
 
 /// Returns a reason to release the lease, if the leader's server starts for too long or another
@@ -193,7 +193,7 @@ fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
     // node.
     let crashed = !matches!(job.task, Task::Restart { .. } | Task::Promote { .. });
     if crashed
-        && let DataDirState::Present(control) = &seen.data
+        && let DataDirState::Present(control) = &seen.storage.data
         && spent.max(crash::recovery(control)) > crash::TAKEOVER
         && let Some(name) = candidates::complete_candidate(seen)
     {

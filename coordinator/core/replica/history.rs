@@ -82,11 +82,11 @@ pub fn history_of<'a>(
     leader: &NodeName,
 ) -> Option<&'a LeaderHistory> {
     let epoch = view.leader.as_ref()?.epoch;
-    let published = view.members.get(leader).and_then(|member| member.timeline);
+    let published = view.members.get(leader).and_then(|member| member.wal.timeline);
     let current = |history: &&LeaderHistory| {
         history.epoch == epoch && published.is_none_or(|timeline| timeline <= history.timeline)
     };
-    seen.timelines.leader.as_ref().filter(current)
+    seen.storage.timelines.leader.as_ref().filter(current)
 }
 
 /// True if the leader's member record says that it takes writes.

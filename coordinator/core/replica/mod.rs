@@ -29,7 +29,7 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     if let Some(StopIntent::Reinitialize { .. }) = memory.intent {
         return reinitialize(seen, memory, name);
     }
-    if let DataDirState::Present(control) = &seen.data
+    if let DataDirState::Present(control) = &seen.storage.data
         && let Some(because) = system_id::mismatch(&view, control)
     {
         return Decision::act(seen, memory, because, [Step::Exit { code: 1 }]);
@@ -38,7 +38,7 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
     if seen.may_write() {
         return step_down(seen, memory, Reason::StepDown(name.clone()));
     }
-    match &seen.data {
+    match &seen.storage.data {
         DataDirState::Empty => return bootstrap::clone(seen, memory, name),
         DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
@@ -69,8 +69,8 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
     let leads = peer.is_some_and(
         |peer| matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= since),
     );
-    let wished =
-        matches!(memory.intent, Some(StopIntent::Reinitialize { .. })) || seen.data == DataDirState::Empty;
+    let wished = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }))
+        || seen.storage.data == DataDirState::Empty;
     if wished || (leads && !store_rollback::guarded(seen)) {
         return decide(seen, memory, &name);
     }
@@ -82,7 +82,7 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
     let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. })).is_some();
     let answers = peer.is_none_or(|peer| peer.answer != PeerReply::Waiting);
     if seen.postgres.process == ProcessState::Gone
-        && matches!(seen.data, DataDirState::Present(_))
+        && matches!(seen.storage.data, DataDirState::Present(_))
         && !waits
         && answers
     {
@@ -97,7 +97,7 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
 fn starting(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
     let view = seen.view();
     let wanted = upstream::upstream(seen, &view, name);
-    let standby = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal);
+    let standby = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal);
     if standby && wanted.is_some() && seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);
     }
@@ -259,7 +259,7 @@ fn compare(
         return Some(decision);
     };
     let replayed = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
-    match history::lineage(running.timeline, replayed, false, &seen.timelines.own, history) {
+    match history::lineage(running.timeline, replayed, false, &seen.storage.timelines.own, history) {
         HistoryComparison::Agrees => {
             memory.replica.same_history = key;
             None
@@ -292,7 +292,7 @@ fn unsure(seen: &Observation, memory: &mut Memory, running: &RunningPostgres, le
 /// clones.
 fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
     let because = Reason::Reinitialize;
-    match (&seen.data, seen.postgres.process) {
+    match (&seen.storage.data, seen.postgres.process) {
         // Once a clone has begun, drop the request for the leader as source. `Demote` lets the copy
         // start afterwards, also in pause.
         (DataDirState::Empty, ProcessState::Gone) => {

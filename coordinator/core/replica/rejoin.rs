@@ -42,7 +42,7 @@ pub fn read_lineage(seen: &Observation, mut memory: Memory, leader: &NodeName, b
 
 /// Compares the history of a stopped server, repairs it if needed, and starts it as a standby.
 pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decision {
-    let DataDirState::Present(control) = &seen.data else {
+    let DataDirState::Present(control) = &seen.storage.data else {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     };
     let waits = memory.waits(seen.now, |task| {
@@ -95,9 +95,9 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let found = match control.end {
         // After a clean stop, the shutdown checkpoint must be where the leader left this timeline.
         // After a crash, the WAL only must not go past that position.
-        Some(end) => Some(lineage(reached, end, clean || twin, &seen.timelines.own, history)),
+        Some(end) => Some(lineage(reached, end, clean || twin, &seen.storage.timelines.own, history)),
         None if clean || twin || alone => {
-            Some(lineage(reached, control.checkpoint, true, &seen.timelines.own, history))
+            Some(lineage(reached, control.checkpoint, true, &seen.storage.timelines.own, history))
         }
         None => None,
     };
@@ -133,7 +133,7 @@ fn doubt(
     history: &LeaderHistory,
 ) -> Decision {
     let (timeline, least) = control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint));
-    let own = if timeline == control.timeline { seen.timelines.own.as_slice() } else { &[] };
+    let own = if timeline == control.timeline { seen.storage.timelines.own.as_slice() } else { &[] };
     match lineage(timeline, least, false, own, history) {
         // `pg_rewind` needs a server that was stopped cleanly.
         HistoryComparison::Diverged { .. }
@@ -154,7 +154,7 @@ pub fn ran_as_standby(control: &ControlData) -> bool {
 }
 
 fn start_standby(seen: &Observation, mut memory: Memory, view: &ClusterView, leader: &NodeName) -> Decision {
-    let timeline = match &seen.data {
+    let timeline = match &seen.storage.data {
         DataDirState::Present(control) => control.timeline,
         _ => Timeline::default(),
     };

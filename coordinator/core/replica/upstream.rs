@@ -24,7 +24,7 @@ pub fn source(
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let may = (streams && seen.postgres.upstream == wanted)
         || memory.replica.same_history == epoch
-        || history::recorded(view, timeline, &seen.timelines.own);
+        || history::recorded(view, timeline, &seen.storage.timelines.own);
     wanted.filter(|_| may)
 }
 
@@ -47,7 +47,7 @@ pub fn upstream(seen: &Observation, view: &ClusterView, leader: &NodeName) -> Op
         .filter(|from| address_of(view, from).is_some())
         .unwrap_or(leader);
     let (host, port) = address_of(view, chosen)?;
-    let slot = seen.settings.use_slots.then(|| slot_name(seen.me.name.as_str()).into_owned());
+    let slot = seen.settings.slots.enabled.then(|| slot_name(seen.me.name.as_str()).into_owned());
     Some(Upstream { member: Some(chosen.clone()), host, port, slot })
 }
 

@@ -29,7 +29,7 @@ pub use standby_slots::{STANDBY_SLOTS, standby_slots};
 #[must_use]
 pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return Vec::new() };
-    if !seen.settings.use_slots {
+    if !seen.settings.slots.enabled {
         return Vec::new();
     }
     let wanted = wanted::wanted(seen, memory, view);
@@ -99,7 +99,10 @@ fn may_drop(seen: &Observation, view: &ClusterView, running: &RunningPostgres, n
         && view.config.as_ref().is_some_and(|config| config.value.is_object())
         && view.members.contains_key(&seen.me.name);
     let Some(slot) = running.slots.iter().find(|slot| slot.name == name) else { return false };
-    complete && !seen.settings.pause && !slot.active && !wanted::is_ignored(slot, &seen.settings.ignore_slots)
+    complete
+        && !seen.settings.pause
+        && !slot.active
+        && !wanted::is_ignored(slot, &seen.settings.slots.ignored)
 }
 
 /// Creates a missing slot if possible. A new logical slot starts at the present position, so a
@@ -139,7 +142,8 @@ pub fn inherit_logical_slots(
     before: &StatusRecord,
     here: impl Fn(&str) -> bool,
 ) {
-    let logical = settings.slots.iter().filter(|(_, slot)| matches!(slot, PermanentSlot::Logical { .. }));
+    let logical =
+        settings.slots.permanent.iter().filter(|(_, slot)| matches!(slot, PermanentSlot::Logical { .. }));
     for (name, _) in logical.filter(|(name, _)| !here(name) && !memory.slots.existed.contains(*name)) {
         if let Some(at) = before.slots.get(name) {
             status.slots.insert(name.clone(), *at);
@@ -156,8 +160,8 @@ fn needed<'a>(
     view: &'a ClusterView,
 ) -> impl Iterator<Item = &'a String> {
     view.status.slots.keys().filter(|name| {
-        let named = matches!(settings.slots.get(*name), Some(PermanentSlot::Logical { .. }));
-        (named && settings.use_slots) || view.status.failover_slots.contains(*name)
+        let named = matches!(settings.slots.permanent.get(*name), Some(PermanentSlot::Logical { .. }));
+        (named && settings.slots.enabled) || view.status.failover_slots.contains(*name)
     })
 }
 
@@ -218,8 +222,8 @@ fn remember(seen: &Observation, memory: &mut Memory) {
         }
     }
     memory.slots.missing_since.retain(|name, _| !here(name));
-    memory.slots.existed.retain(|name| seen.settings.slots.contains_key(name));
-    for name in seen.settings.slots.keys() {
+    memory.slots.existed.retain(|name| seen.settings.slots.permanent.contains_key(name));
+    for name in seen.settings.slots.permanent.keys() {
         match (here(name), running.standby.is_some()) {
             (true, false) => drop(memory.slots.existed.insert(name.clone())),
             (_, true) => drop(memory.slots.existed.remove(name)),
@@ -248,13 +252,15 @@ fn needless(
         return None;
     }
     // The settings name it for a standby cluster and this is none, or the other way round.
-    let elsewhere =
-        matches!(seen.settings.slots.get(&slot.name), Some(PermanentSlot::Physical { only: Some(_) }));
+    let elsewhere = matches!(
+        seen.settings.slots.permanent.get(&slot.name),
+        Some(PermanentSlot::Physical { only: Some(_) })
+    );
     if elsewhere || is_members(view, slot) {
         return Some(SlotDropReason::Unknown);
     }
     let used = memory.slots.last_used.get(&slot.name)?;
-    (seen.now.since(*used) >= seen.settings.member_slots_ttl).then_some(SlotDropReason::Unknown)
+    (seen.now.since(*used) >= seen.settings.slots.member_ttl).then_some(SlotDropReason::Unknown)
 }
 
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A
@@ -320,7 +326,10 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
         return BTreeSet::new();
     };
     let logical = |slot: &PermanentSlot| matches!(slot, PermanentSlot::Logical { .. });
-    if !seen.settings.use_slots || seen.settings.pause || !seen.settings.slots.values().any(logical) {
+    if !seen.settings.slots.enabled
+        || seen.settings.pause
+        || !seen.settings.slots.permanent.values().any(logical)
+    {
         return BTreeSet::new();
     }
     let missing = |name: &str| {
@@ -345,7 +354,7 @@ pub fn told(seen: &Observation, slots: &BTreeMap<String, Lsn>) -> Vec<SlotChange
     let Some(running) = seen.postgres.running.as_ref().filter(|running| running.standby.is_some()) else {
         return Vec::new();
     };
-    if !seen.settings.use_slots {
+    if !seen.settings.slots.enabled {
         return Vec::new();
     }
     let moved = |slot: &ReplicationSlot| {
@@ -359,7 +368,7 @@ pub fn told(seen: &Observation, slots: &BTreeMap<String, Lsn>) -> Vec<SlotChange
         advance(slot, &WantedSlot { kind, user: SlotConsumer::Elsewhere, to, permanent: false }, running)
     };
     let ours = |slot: &&ReplicationSlot| {
-        !wanted::is_ignored(slot, &seen.settings.ignore_slots) && !is_kept_by_postgres(slot, running)
+        !wanted::is_ignored(slot, &seen.settings.slots.ignored) && !is_kept_by_postgres(slot, running)
     };
     running.slots.iter().filter(ours).filter_map(moved).collect()
 }

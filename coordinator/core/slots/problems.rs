@@ -37,7 +37,7 @@ fn problem(slot: &str, cause: String, way_out: String) -> SlotProblem {
 #[must_use]
 pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return Vec::new() };
-    if !seen.settings.use_slots {
+    if !seen.settings.slots.enabled {
         return Vec::new();
     }
     let mut told = Vec::from_iter(shared_slot(view, &seen.me.name));
@@ -76,7 +76,9 @@ fn missing(
     running: &RunningPostgres,
     name: &str,
 ) -> Option<SlotProblem> {
-    let Some(PermanentSlot::Logical { plugin, .. }) = seen.settings.slots.get(name) else { return None };
+    let Some(PermanentSlot::Logical { plugin, .. }) = seen.settings.slots.permanent.get(name) else {
+        return None;
+    };
     is_missed(memory, view, running, name).then(|| {
         let cause = match view.status.lost_slots.contains(name) {
             true => {
@@ -143,7 +145,7 @@ fn unnamed(
         let cause = String::from("standbys do not take the slot over, and it would be lost with this server");
         return Some(problem(name, cause, String::from(way_out)));
     }
-    if slot.active || is_ignored(slot, &seen.settings.ignore_slots) || is_kept_by_postgres(slot, running) {
+    if slot.active || is_ignored(slot, &seen.settings.slots.ignored) || is_kept_by_postgres(slot, running) {
         return None;
     }
     if slot.failover {
@@ -160,7 +162,7 @@ fn unnamed(
     (!kept).then(|| {
         let way_out = format!(
             "name it there, or it is dropped {} s after it was last used (member_slots_ttl)",
-            seen.settings.member_slots_ttl.as_secs()
+            seen.settings.slots.member_ttl.as_secs()
         );
         let cause = String::from("nothing reads it, and neither slots nor ignore_slots names it");
         SlotProblem { stops: false, ..problem(name, cause, way_out) }

@@ -4,7 +4,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec;
 
-use config::ClusterConfig;
+use config::{ClusterConfig, SlotSettings};
 use dcs::Moment;
 
 use super::*;
@@ -39,7 +39,13 @@ fn leader_has(slots: &[&str], failover: &[&str]) -> StatusRecord {
 /// A standby with these slots. The cluster's settings name the logical slot `app`.
 fn standby(status: StatusRecord, slots: Vec<ReplicationSlot>) -> Observation {
     let app = PermanentSlot::Logical { database: "postgres".to_string(), plugin: "pgoutput".to_string() };
-    let settings = ClusterConfig { slots: [("app".to_string(), app)].into(), ..ClusterConfig::default() };
+    let settings = ClusterConfig {
+        slots: SlotSettings {
+            permanent: [("app".to_string(), app)].into(),
+            ..ClusterConfig::default().slots
+        },
+        ..ClusterConfig::default()
+    };
     sample::standby(settings, view(status), slots)
 }
 

@@ -100,7 +100,7 @@ pub fn wanted<'a>(
             wanted.entry(Cow::Borrowed(slot)).or_insert(away);
         }
     }
-    for (name, slot) in &seen.settings.slots {
+    for (name, slot) in &seen.settings.slots.permanent {
         let Some(kind) = permanent(seen, view, slot) else { continue };
         // Slots of members take precedence, and a member needs no slot on itself.
         if wanted.contains_key(name.as_str()) || (*name == mine && kind == SlotKind::Physical) {
@@ -111,7 +111,7 @@ pub fn wanted<'a>(
         let user = SlotConsumer::is_here(kind == SlotKind::Physical && leads(seen) && !cascades);
         // On the leader, the slot of a cascading standby is not used. Advance it to the position
         // that the standby reports.
-        let told = follower.filter(|_| cascades).and_then(|(_, member)| member.xlog_location);
+        let told = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
         let to = view.status.slots.get(name).copied().max(told);
         wanted.insert(Cow::Borrowed(name), WantedSlot { kind, user, to, permanent: true });
     }
@@ -122,7 +122,7 @@ pub fn wanted<'a>(
 fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, WantedSlot> {
     let me = seen.me.name.as_str();
     let mine = slot_name(me);
-    let keeps = !seen.settings.member_slots_ttl.is_zero();
+    let keeps = !seen.settings.slots.member_ttl.is_zero();
     let mut wanted = BTreeMap::new();
     for (name, member) in view.members.iter().filter(|(name, _)| name.as_str() != me) {
         let from = upstream(member);
@@ -144,7 +144,7 @@ fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a,
         // The leader's slot of a cascading standby is not used. Advance it to the position that the
         // standby reports.
         let asked = seen.failsafe.leaves.get(name).and_then(|leave| leave.at);
-        let told = from.and(member.xlog_location.max(asked));
+        let told = from.and(member.wal.xlog_location.max(asked));
         let to = view.status.slots.get(&*slot).copied().max(told);
         let user = SlotConsumer::is_here(used);
         wanted.insert(slot, WantedSlot { kind: SlotKind::Physical, user, to, permanent: false });
@@ -159,7 +159,7 @@ fn kept<'a>(
     memory: &'a Memory,
     view: &'a ClusterView,
 ) -> impl Iterator<Item = &'a str> {
-    let keep = seen.settings.member_slots_ttl;
+    let keep = seen.settings.slots.member_ttl;
     let lately = move |at: &dcs::Moment| !keep.is_zero() && seen.now.since(*at) <= keep;
     let own = memory.slots.members_last_seen.iter().filter(move |(_, at)| lately(at)).map(|(slot, _)| slot);
     let counts = !keep.is_zero() && !leads(seen);

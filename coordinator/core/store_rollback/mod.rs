@@ -45,7 +45,7 @@ impl KnownStore {
         let rewritten = view.epoch == self.epoch
             && sync.map_or(waits && self.sync > Revision(0), |sync| sync < self.sync);
         // Timeline 1 has no history, and a Patroni leader claims no timeline.
-        let older = told.max(Timeline(1)) < self.timeline || view.claim < self.claim || rewritten;
+        let older = told.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
         let over = self.old.is_none_or(|old| {
             // The view may show that synchronous mode was switched off before the settings do.
             let ended = sync.is_none() && old.epoch == self.epoch;
@@ -53,7 +53,7 @@ impl KnownStore {
         });
         if !older && over {
             let sync = sync.unwrap_or_default();
-            let (claim, epoch) = (view.claim, view.epoch);
+            let (claim, epoch) = (view.claim.timeline, view.epoch);
             *self = Self { timeline: told, claim, epoch, sync, led: self.led, old: None };
         } else if older && self.old.is_none_or(|old| view.epoch < old.epoch || self.is_back(old, view.epoch))
         {

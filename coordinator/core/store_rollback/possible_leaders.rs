@@ -24,7 +24,7 @@ impl PossibleLeaders {
     pub fn learn(&mut self, seen: &Observation, old: bool, known: Timeline) {
         // With synchronous standbys, another member can replace this leader before its lease ends.
         let replaceable =
-            primary::mode(seen) != SynchronousMode::Off && !seen.settings.failure_timeout.is_zero();
+            primary::mode(seen) != SynchronousMode::Off && !seen.settings.failover.failure_timeout.is_zero();
         self.alone_until = seen.lease.map(|held| held.hard).or(self.alone_until).filter(|_| !replaceable);
         if !old {
             self.restore_seen_at = None;

@@ -142,7 +142,7 @@ pub fn put_back(seen: &Observation, memory: &Memory) -> Option<Step> {
     let reached = |control: &ControlData| {
         control.minimum_recovery.map_or(control.timeline, |(at, _)| at.max(control.timeline))
     };
-    let unpromoted = matches!(&seen.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
+    let unpromoted = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
     if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::behind(seen, &view) {
         return None;
     }

@@ -99,7 +99,7 @@ pub fn judge(
 }
 
 fn strict(seen: &Observation) -> bool {
-    primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous_mode_strict
+    primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous.strict
 }
 
 /// True if the sync record is uncertain, because a write is pending or the view is old.

@@ -26,7 +26,7 @@ pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> 
         let leads = view.leader.as_ref().is_some_and(|leader| leader.name == *name);
         !leads && name.as_str() != me && member.state == "running" && !is_true(member.tags.get("nosync"))
     };
-    if seen.settings.synchronous_mode_strict && !view.members.iter().any(other) {
+    if seen.settings.synchronous.strict && !view.members.iter().any(other) {
         return None;
     }
     let since = memory.sync.leaving.map_or(seen.now, |leaving| leaving.since);

@@ -49,7 +49,7 @@ pub struct SyncSteps {
 pub fn mode(seen: &Observation) -> SynchronousMode {
     match seen.settings.standby_cluster {
         Some(_) => SynchronousMode::Off,
-        None => seen.settings.synchronous_mode,
+        None => seen.settings.synchronous.mode,
     }
 }
 
@@ -220,7 +220,7 @@ fn situation(
         }
         None => BTreeSet::new(),
     };
-    let count = seen.settings.synchronous_node_count.max(1);
+    let count = seen.settings.synchronous.node_count.max(1);
     // In quorum mode, a member that can never lead may have WAL that no candidate has. Use it only
     // if too few others exist.
     let chosen = |(place, able): &(usize, EligibleStandby)| *place < count || (any && !able.never_leads());
@@ -234,7 +234,7 @@ fn situation(
         count,
         barred,
         any,
-        strict: seen.settings.synchronous_mode_strict,
+        strict: seen.settings.synchronous.strict,
     }
 }
 
@@ -320,7 +320,7 @@ fn able(
         let rank = (forbids_leading(&member.tags), -priority, !present.contains(&name));
         able.push(EligibleStandby { name, flushed, awaited: sender.awaited.unwrap_or(flushed), rank });
     }
-    if let Some(limit) = seen.settings.maximum_lag_on_syncnode {
+    if let Some(limit) = seen.settings.synchronous.maximum_lag {
         // A single standby is compared with the leader.
         let best = match able.as_slice() {
             [_] => running.position,
@@ -328,7 +328,7 @@ fn able(
         };
         let behind = |able: &EligibleStandby| best.ahead_of(able.awaited) > limit;
         // In strict mode a slow standby is better than none.
-        let lacking = seen.settings.synchronous_mode_strict && able.iter().all(behind);
+        let lacking = seen.settings.synchronous.strict && able.iter().all(behind);
         let lags = |able: &EligibleStandby| !lacking && behind(able);
         barred.extend(able.iter().filter(|able| lags(able)).map(|able| able.name.clone()));
         able.retain(|able| !lags(able));
@@ -358,7 +358,7 @@ fn priority(tags: &BTreeMap<String, Value>) -> i64 {
 /// True if a WAL sender with a member's name really serves that member (F133): it uses the member's
 /// slot. Without slots, only the name can be checked.
 fn genuine(seen: &Observation, name: &str, sender: &WalSender) -> bool {
-    !seen.settings.use_slots || sender.slot.as_deref() == Some(&*slot_name(name))
+    !seen.settings.slots.enabled || sender.slot.as_deref() == Some(&*slot_name(name))
 }
 
 /// Returns the position up to which a streaming member has flushed WAL. `None` if it may be another

@@ -27,9 +27,9 @@ fn quoted(name: &str) -> String {
 /// keeps the operator's own value.
 #[must_use]
 pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
-    match (settings.synchronous_mode, &settings.standby_cluster) {
+    match (settings.synchronous.mode, &settings.standby_cluster) {
         (SynchronousMode::Off, _) | (_, Some(_)) => None,
-        (mode, None) if settings.synchronous_mode_strict => {
+        (mode, None) if settings.synchronous.strict => {
             Some(text(&RequiredAcks::Forever, mode == SynchronousMode::Quorum))
         }
         _ => Some(String::new()),
@@ -43,7 +43,7 @@ pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
 pub fn of_record(settings: &ClusterConfig, record: &SyncState) -> Option<String> {
     of_standby(settings).filter(String::is_empty)?;
     let all = RequiredAcks::of(record.standbys.clone(), record.standbys.len());
-    (all != RequiredAcks::Nobody).then(|| text(&all, settings.synchronous_mode == SynchronousMode::Quorum))
+    (all != RequiredAcks::Nobody).then(|| text(&all, settings.synchronous.mode == SynchronousMode::Quorum))
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`.
@@ -159,6 +159,7 @@ fn words(text: &str) -> Option<Vec<NamesToken>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use config::SynchronousSettings;
 
     fn of(names: &[&str], count: usize) -> RequiredAcks<String> {
         RequiredAcks::of(names.iter().map(ToString::to_string).collect(), count)
@@ -180,7 +181,13 @@ mod tests {
     fn a_lost_value_is_replaced_by_all_members_that_may_lead() {
         let standbys = ["n2", "n3"].map(String::from).into();
         let record = SyncState { leader: Some("n1".into()), standbys, ..SyncState::default() };
-        let mode = |synchronous_mode| ClusterConfig { synchronous_mode, ..ClusterConfig::default() };
+        let mode = |synchronous_mode| ClusterConfig {
+            synchronous: SynchronousSettings {
+                mode: synchronous_mode,
+                ..ClusterConfig::default().synchronous
+            },
+            ..ClusterConfig::default()
+        };
         let of = |set: SynchronousMode| of_record(&mode(set), &record);
         assert_eq!(of(SynchronousMode::Off), None);
         assert_eq!(of(SynchronousMode::On).as_deref(), Some("2 (n2,n3)"));

@@ -134,7 +134,7 @@ impl PgBackRest {
         })
         .await
         .context("writing the settings of pgBackRest")?;
-        let password = settings.node.postgresql.superuser.password.as_ref();
+        let password = settings.node.postgresql.roles.superuser.password.as_ref();
         let password = password.map(|password| password.reveal().to_owned());
         let tool =
             Self { file, stanza: backup.stanza.clone(), password, repository: backup.repository.to_string() };
@@ -381,7 +381,7 @@ fn text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
     lines.push(format!("[{}]", backup.stanza));
     lines.push(format!("pg1-path={}", settings.paths.data_dir.display()));
     lines.push(format!("pg1-port={}", settings.server.port));
-    lines.push(format!("pg1-user={}", postgresql.superuser.username));
+    lines.push(format!("pg1-user={}", postgresql.roles.superuser.username));
     lines.push(format!("pg1-database={}", postgresql.database));
     if let Some(directory) = settings.socket_directory() {
         lines.push(format!("pg1-socket-path={directory}"));

@@ -46,8 +46,8 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
 fn failover_time(node: &NodeConfig) -> String {
     let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
-    let (ttl, silence) = (cluster.ttl.as_secs(), cluster.failure_timeout);
-    let why = match cluster.synchronous_mode {
+    let (ttl, silence) = (cluster.ttl.as_secs(), cluster.failover.failure_timeout);
+    let why = match cluster.synchronous.mode {
         SynchronousMode::Off => "synchronous_mode is off",
         _ if silence.is_zero() => "failure_timeout is 0",
         _ => {
@@ -66,7 +66,7 @@ fn failover_time(node: &NodeConfig) -> String {
 fn fencing_time(node: &NodeConfig) -> String {
     let (cluster, _) = ClusterConfig::from_document(&node.first_document());
     let ttl = cluster.ttl.as_secs();
-    let when = match cluster.failure_timeout.as_secs_f64() {
+    let when = match cluster.failover.failure_timeout.as_secs_f64() {
         _ if !node.matriarch.remote_fencing => {
             format!("{ttl} s (ttl), because matriarch.remote_fencing is off")
         }
@@ -94,9 +94,10 @@ async fn here(node: NodeConfig) -> Vec<String> {
     let (cluster, _) = ClusterConfig::from_document(&document);
     let settings = Settings::new(Arc::new(node), Arc::new(cluster), installed);
     let own = &settings.postgres;
-    let commands = [("pre_promote", &own.pre_promote), ("before_stop", &own.before_stop)];
+    let commands = [("pre_promote", &own.commands.pre_promote), ("before_stop", &own.commands.before_stop)];
     let commands = commands.into_iter().filter_map(|(key, line)| Some((key.to_owned(), line.as_deref()?)));
-    let callbacks = own.callbacks.iter().map(|(name, line)| (format!("callbacks.{name}"), line.as_str()));
+    let callbacks =
+        own.commands.callbacks.iter().map(|(name, line)| (format!("callbacks.{name}"), line.as_str()));
     found.extend(
         commands
             .chain(callbacks)

@@ -55,20 +55,20 @@ impl LocalState {
         if !hooks.tell_events() {
             return Self::default();
         }
-        let works = match status.role {
-            PostgresRole::StandbyLeader => status.state == PostgresState::Running,
-            _ => status.writable,
+        let works = match status.postgres.role {
+            PostgresRole::StandbyLeader => status.postgres.state == PostgresState::Running,
+            _ => status.postgres.writable,
         };
-        let server = status.server.as_ref();
+        let server = status.postgres.server.as_ref();
         let problem =
             |one: &api::status::Retrying| (one.what.clone(), (one.cause.clone(), one.way_out.clone()));
         Self {
             hooks: hooks.clone(),
             scope: status.scope.clone(),
             name: Some(status.name.clone()),
-            leads: works && status.lease.is_some() && status.state == PostgresState::Running,
+            leads: works && status.lease.is_some() && status.postgres.state == PostgresState::Running,
             timeline: server.and_then(|server| server.timeline).unwrap_or_default(),
-            ttl: status.ttl,
+            ttl: status.settings.ttl,
             backup_error: status.backups.error.clone(),
             failed_drill: (status.backups.drill.as_ref())
                 .filter(|drill| drill.member == status.name.as_str() && !drill.problems.is_empty())

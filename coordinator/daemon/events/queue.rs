@@ -192,7 +192,7 @@ impl EventQueue {
     ) -> Option<NewEvent> {
         if !local.leads {
             let leader = view.leader.as_ref().filter(|leader| leader.name != *me)?;
-            let timeline = view.members.get(&leader.name)?.timeline?;
+            let timeline = view.members.get(&leader.name)?.wal.timeline?;
             (self.told.leader, self.told.timeline) = (Some(leader.name.clone()), timeline);
             return None;
         }
@@ -380,7 +380,7 @@ impl NewEvent {
 
 #[cfg(test)]
 mod tests {
-    use dcs::{Epoch, Leader, Member, Revision};
+    use dcs::{Epoch, Leader, Member, MemberWal, Revision};
 
     use super::*;
 
@@ -399,7 +399,10 @@ mod tests {
     }
 
     fn view(leader: &str, timeline: u32, members: &[&str]) -> ClusterView {
-        let member = Member { timeline: Some(Timeline(timeline)), ..Member::default() };
+        let member = Member {
+            wal: MemberWal { timeline: Some(Timeline(timeline)), ..MemberWal::default() },
+            ..Member::default()
+        };
         ClusterView {
             leader: Some(Leader { name: name(leader), epoch: Epoch(1), revision: Revision(1), lease: 1 }),
             members: members.iter().map(|who| (name(who), member.clone())).collect(),

@@ -305,8 +305,8 @@ impl Instance {
             recovery_signal: found.recovery_signal,
             backup_label: found.backup_label,
             rewindable: self.control.as_ref().is_none_or(ControlFile::allows_rewind),
-            to_recover: self.last_flush.ahead_of(head.redo),
-            recovery_rate: self.rate.0,
+            to_recover: self.wal.last_flush.ahead_of(head.redo),
+            recovery_rate: self.wal.rate.0,
         })
     }
 }

@@ -49,23 +49,55 @@ pub struct Instance {
     session: Option<Arc<PostgresSession>>,
     look: Option<(Moment, ServerStatus)>,
     process: Option<ProcessState>,
+    /// Whether the server answers queries and accepts connections.
+    health: ServerHealth,
+    /// The last status of this postmaster.
+    known: Option<ServerStatus>,
+    /// Process ID of the last known postmaster.
+    known_server: Option<u32>,
+    /// When the server stopped or began to stop.
+    ending: ServerEnding,
+    /// How far the server has written or replayed its WAL.
+    wal: WalProgress,
+    control: Option<ControlFile>,
+    /// The upstream server in the configuration files.
+    following: Option<Option<Upstream>>,
+    disk: DataDirReader,
+    said: RateLimit,
+}
+
+/// Whether the server answers queries and accepts connections.
+#[derive(Debug, Default)]
+struct ServerHealth {
     /// Consecutive status queries without an answer.
     misses: u32,
     silent_since: Option<Moment>,
-    /// The last status of this postmaster.
-    known: Option<ServerStatus>,
     /// Why the server refuses our login.
     locked_out: Option<String>,
-    /// Process ID of the last known postmaster.
-    known_server: Option<u32>,
     /// The postmaster was stopped by a signal (SIGSTOP).
     frozen: bool,
+    try_again: Moment,
+    /// When a new connection last succeeded.
+    last_connected: Moment,
+    /// Since when new connections fail.
+    refusing_since: Option<Moment>,
+    /// When the last complete status was requested.
+    last_asked: Moment,
+}
+
+/// When the server stopped or began to stop.
+#[derive(Debug, Default)]
+struct ServerEnding {
     /// Since when a shutdown waits only for standbys.
     lingering: Option<Moment>,
     crashed: Option<Moment>,
     /// When the last postmaster ended, until a new one answers.
     down: Option<Moment>,
-    try_again: Moment,
+}
+
+/// How far the server has written or replayed its WAL.
+#[derive(Debug, Default)]
+struct WalProgress {
     last_flush: Lsn,
     /// The standby has streamed, or replayed all its WAL. Before, it may have more than it reports.
     drained: bool,
@@ -75,19 +107,8 @@ pub struct Instance {
     rate: ReplayRate,
     /// The highest timeline of this server so far.
     timeline: Timeline,
-    control: Option<ControlFile>,
-    /// The upstream server in the configuration files.
-    following: Option<Option<Upstream>>,
-    disk: DataDirReader,
-    /// When a new connection last succeeded.
-    open: Moment,
-    /// Since when new connections fail.
-    shut: Option<Moment>,
-    /// When the last complete status was requested.
-    asked: Moment,
     /// The last two statuses had the same position.
-    still: bool,
-    said: RateLimit,
+    unchanged: bool,
 }
 
 impl Instance {
@@ -96,8 +117,8 @@ impl Instance {
         if self.postmaster.is_none() {
             self.find(settings);
         }
-        self.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
-        if self.frozen {
+        self.health.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
+        if self.health.frozen {
             // Open sessions may still answer, but no client can connect (F38).
             self.silent(Moment::now());
         } else if self.postmaster.is_some() {
@@ -107,7 +128,7 @@ impl Instance {
         self.disk.look(&settings.paths, self.look.is_none()).await;
         let silent = self.postmaster.is_some() && self.look.is_none();
         let lingers = silent && self.disk.found().is_some_and(|found| found.lingers);
-        self.lingering = lingers.then(|| self.lingering.unwrap_or(Moment::now()));
+        self.ending.lingering = lingers.then(|| self.ending.lingering.unwrap_or(Moment::now()));
         if self.postmaster.is_none() && self.control.is_none() {
             self.read_control(settings).await;
         }
@@ -120,7 +141,7 @@ impl Instance {
             Ok(FoundProcesses::Nothing(_)) => {
                 self.process = Some(ProcessState::Gone);
                 // The server ended before the daemon started, at the latest now.
-                self.down.get_or_insert_with(Moment::now);
+                self.ending.down.get_or_insert_with(Moment::now);
             }
             Err(error) => {
                 // If the processes cannot be listed, keep the last result. An unknown state must
@@ -137,27 +158,28 @@ impl Instance {
     /// Returns true if a healthy primary needs no new status query.
     pub fn quick_check(&self, settings: &Settings) -> bool {
         let now = Moment::now();
-        let stands = if self.still { STILL } else { ANSWER.min(settings.cluster.loop_wait) };
-        let lately = now.since(self.asked) < stands;
+        let stands = if self.wal.unchanged { STILL } else { ANSWER.min(settings.cluster.loop_wait) };
+        let lately = now.since(self.health.last_asked) < stands;
         let primary = self.look.as_ref().is_some_and(|(_, look)| !look.in_recovery);
         let usable = self.session.as_ref().is_some_and(|session| session.is_usable());
         let runs = self.postmaster.as_ref().is_some_and(|postmaster| !postmaster.is_frozen());
-        lately && primary && usable && runs && self.shut.is_none()
+        lately && primary && usable && runs && self.health.refusing_since.is_none()
     }
 
     /// Interval until the next check without an event. `waits` means that commits wait for a
     /// standby, which may have failed.
     pub fn check_interval(&self, waits: bool) -> Duration {
-        let lets_in = self.shut.is_none() && self.locked_out.is_none();
+        let lets_in = self.health.refusing_since.is_none() && self.health.locked_out.is_none();
         match &self.look {
-            Some((_, look)) if self.still && (look.in_recovery || (lets_in && !waits)) => CALM,
+            Some((_, look)) if self.wal.unchanged && (look.in_recovery || (lets_in && !waits)) => CALM,
             Some(_) if lets_in => PULSE,
             _ => DOUBT,
         }
     }
 
     async fn read_control(&mut self, settings: &Settings) {
-        if self.disk.found().is_none_or(|found| found.head.is_none()) || Moment::now() < self.try_again {
+        if self.disk.found().is_none_or(|found| found.head.is_none()) || Moment::now() < self.health.try_again
+        {
             return;
         }
         match controldata::read(&settings.paths).await {
@@ -165,7 +187,7 @@ impl Instance {
             Err(error) => {
                 let error = chain(&error);
                 let now = Moment::now();
-                self.try_again = now + Duration::from_secs(1);
+                self.health.try_again = now + Duration::from_secs(1);
                 if self.said.news("pg_control", &error, now) {
                     tracing::warn!(error, "pg_control cannot be read");
                 }
@@ -175,18 +197,18 @@ impl Instance {
 
     /// Notes a postmaster that was started or found.
     pub fn started(&mut self, postmaster: Arc<Postmaster>, following: Option<Option<Upstream>>) {
-        self.rate = postmaster.recovered().unwrap_or(self.rate);
+        self.wal.rate = postmaster.recovered().unwrap_or(self.wal.rate);
         self.postmaster = Some(postmaster);
         self.process = Some(ProcessState::Postmaster);
         (self.session, self.look, self.control) = (None, None, None);
-        self.timeline = Timeline::default();
-        (self.silent_since, self.misses) = (None, 0);
+        self.wal.timeline = Timeline::default();
+        (self.health.silent_since, self.health.misses) = (None, 0);
         self.known = None;
-        self.drained = false;
-        self.locked_out = None;
-        self.shut = None;
-        self.crashed = None;
-        self.try_again = Moment(0);
+        self.wal.drained = false;
+        self.health.locked_out = None;
+        self.health.refusing_since = None;
+        self.ending.crashed = None;
+        self.health.try_again = Moment(0);
         self.following = following;
         self.disk.forget();
     }
@@ -195,24 +217,30 @@ impl Instance {
     pub fn ended(&mut self, expected: bool) {
         self.forget();
         let now = Moment::now();
-        self.down = Some(now);
+        self.ending.down = Some(now);
         if !expected {
-            self.crashed = Some(now);
+            self.ending.crashed = Some(now);
         }
     }
 
     /// Notes a failed job. It may have started a server that took writes and ended.
     pub fn lost(&mut self) {
         self.forget();
-        self.down = self.down.map(|_| Moment::now());
+        self.ending.down = self.ending.down.map(|_| Moment::now());
     }
 
     /// Discards all results, because the data directory was moved, replaced or rewound.
     pub fn forget(&mut self) {
-        let (crashed, down, last_flush) = (self.crashed, self.down, self.last_flush);
+        let (crashed, down, last_flush) = (self.ending.crashed, self.ending.down, self.wal.last_flush);
         let (mut disk, said) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.said));
         disk.forget();
-        *self = Self { crashed, down, last_flush, disk, said, rate: self.rate, ..Self::default() };
+        *self = Self {
+            ending: ServerEnding { crashed, down, ..ServerEnding::default() },
+            wal: WalProgress { last_flush, rate: self.wal.rate, ..WalProgress::default() },
+            disk,
+            said,
+            ..Self::default()
+        };
     }
 
     /// Returns true once for each new postmaster, when its `postmaster.pid` is complete.
@@ -256,64 +284,64 @@ impl Instance {
 
     /// Since when the server has not answered queries.
     pub fn silent_since(&self) -> Option<Moment> {
-        self.silent_since
+        self.health.silent_since
     }
 
     /// Returns true if this postmaster has answered before.
     pub fn has_answered(&self) -> bool {
-        self.timeline > Timeline::default()
+        self.wal.timeline > Timeline::default()
     }
 
     /// Why the server refuses our login.
     pub fn locked_out(&self) -> Option<String> {
-        self.locked_out.clone()
+        self.health.locked_out.clone()
     }
 
     /// When the server last accepted a connection, if it refuses our login and has not answered a
     /// query since this daemon started.
     pub fn serves_others(&self) -> Option<Moment> {
-        self.locked_out.as_ref().filter(|_| self.look.is_none()).map(|_| self.open)
+        self.health.locked_out.as_ref().filter(|_| self.look.is_none()).map(|_| self.health.last_connected)
     }
 
     /// Returns true if the postmaster was stopped by a signal.
     pub fn frozen(&self) -> bool {
-        self.frozen
+        self.health.frozen
     }
 
     /// Returns true if a shutdown waits too long for a standby that does not answer.
     pub fn lingers(&self) -> bool {
-        self.lingering.is_some_and(|since| Moment::now().since(since) >= start_stop::LINGER)
+        self.ending.lingering.is_some_and(|since| Moment::now().since(since) >= start_stop::LINGER)
     }
 
     /// When the postmaster ended unexpectedly.
     pub fn crashed(&self) -> Option<Moment> {
-        self.crashed
+        self.ending.crashed
     }
 
     /// The last known position that was written or received.
     pub fn written(&self) -> Lsn {
-        self.last_flush
+        self.wal.last_flush
     }
 
     /// Stores the end of WAL. It can be much later than the last status, and the time for recovery
     /// is estimated from it.
     pub fn ended_at(&mut self, end: Option<Lsn>) {
-        self.last_flush = self.last_flush.max(end.unwrap_or_default());
+        self.wal.last_flush = self.wal.last_flush.max(end.unwrap_or_default());
     }
 
     /// Returns true if a standby may have more WAL than it reports.
     pub fn tells_too_little(&self) -> bool {
-        !self.drained && self.look.as_ref().is_some_and(|(_, look)| look.in_recovery)
+        !self.wal.drained && self.look.as_ref().is_some_and(|(_, look)| look.in_recovery)
     }
 
     /// When the standby last replayed more WAL.
     pub fn replayed(&self) -> Moment {
-        self.replayed.0
+        self.wal.replayed.0
     }
 
     /// When the last postmaster ended, until a new one answers.
     pub fn down(&self) -> Option<Moment> {
-        self.down
+        self.ending.down
     }
 
     /// The upstream of the server. It is read from the configuration files if the server was found
@@ -355,19 +383,20 @@ impl Instance {
         if self.session.is_some() {
             return self.session.clone();
         }
-        if now < self.try_again {
-            if self.locked_out.is_some() {
+        if now < self.health.try_again {
+            if self.health.locked_out.is_some() {
                 self.stand_outside(settings, now).await;
             }
             return None;
         }
         // The first timeout is reported at once, but later tries wait longer. On an overloaded host
         // no answer would be in time otherwise.
-        let terms = SessionTimeouts::after_misses(LOOK, self.misses);
+        let terms = SessionTimeouts::after_misses(LOOK, self.health.misses);
         match PostgresSession::open(&settings.local(), terms).await {
             Ok(session) => {
                 self.session = Some(Arc::new(session));
-                (self.open, self.shut, self.locked_out) = (now, None, None);
+                (self.health.last_connected, self.health.refusing_since, self.health.locked_out) =
+                    (now, None, None);
             }
             Err(error) => match error.refused_login() {
                 Some(why) => match error.login_advice() {
@@ -387,35 +416,35 @@ impl Instance {
 
     async fn take_in(&mut self, settings: &Settings, mut look: ServerStatus, now: Moment) {
         let at = if look.in_recovery { now } else { self.knock(settings, now).await };
-        if self.shut.is_some_and(|since| now.since(since) > SHUT) {
+        if self.health.refusing_since.is_some_and(|since| now.since(since) > SHUT) {
             return self.silent(now);
         }
-        self.asked = now;
-        self.still = self.look.is_some() && self.last_flush == look.position();
-        self.last_flush = look.position();
-        let streams = look.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
-        self.drained |= look.in_recovery && (look.quiet || streams);
-        if look.replayed > self.replayed.1 {
-            self.replayed = (now, look.replayed);
+        self.health.last_asked = now;
+        self.wal.unchanged = self.look.is_some() && self.wal.last_flush == look.position();
+        self.wal.last_flush = look.position();
+        let streams = look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+        self.wal.drained |= look.in_recovery && (look.quiet || streams);
+        if look.standby.replayed > self.wal.replayed.1 {
+            self.wal.replayed = (now, look.standby.replayed);
         }
         // A standby without a stream reports the timeline of its last restart point, which may be
         // too old for an election. Keep the highest known timeline.
-        look.timeline = look.timeline.max(self.timeline);
-        self.timeline = look.timeline;
+        look.timeline = look.timeline.max(self.wal.timeline);
+        self.wal.timeline = look.timeline;
         self.look = Some((at, look));
-        (self.silent_since, self.misses) = (None, 0);
-        (self.crashed, self.down) = (None, None);
+        (self.health.silent_since, self.health.misses) = (None, 0);
+        (self.ending.crashed, self.ending.down) = (None, None);
     }
 
     /// The last time at which the server accepted a new connection, at most `now`.
     async fn knock(&mut self, settings: &Settings, now: Moment) -> Moment {
-        if now.since(self.open) >= KNOCK {
+        if now.since(self.health.last_connected) >= KNOCK {
             match status_query::knock(&settings.local(), LOOK).await {
-                Ok(()) => (self.open, self.shut) = (now, None),
-                Err(_) => self.shut = self.shut.or(Some(now)),
+                Ok(()) => (self.health.last_connected, self.health.refusing_since) = (now, None),
+                Err(_) => self.health.refusing_since = self.health.refusing_since.or(Some(now)),
             }
         }
-        self.open.min(now)
+        self.health.last_connected.min(now)
     }
 
     /// The server refuses our login but serves clients. A primary stays a primary while its
@@ -432,21 +461,21 @@ impl Instance {
             Some(look) => {
                 self.known = Some(look.clone());
                 self.look = Some((now, look));
-                self.silent_since = None;
+                self.health.silent_since = None;
             }
             None => self.silent(now),
         }
         // A refused login also shows that the server accepts connections.
-        (self.open, self.shut) = (now, None);
-        self.locked_out = Some(why);
-        self.try_again = now + LOGIN;
+        (self.health.last_connected, self.health.refusing_since) = (now, None);
+        self.health.locked_out = Some(why);
+        self.health.try_again = now + LOGIN;
     }
 
     /// Only tests the connection between two login attempts, because each failed login writes a
     /// line to the server log.
     async fn stand_outside(&mut self, settings: &Settings, now: Moment) {
         let at = self.knock(settings, now).await;
-        if self.shut.is_some_and(|since| now.since(since) > SHUT) {
+        if self.health.refusing_since.is_some_and(|since| now.since(since) > SHUT) {
             return self.silent(now);
         }
         if let Some((seen, _)) = &mut self.look {
@@ -456,10 +485,10 @@ impl Instance {
 
     pub(super) fn silent(&mut self, now: Moment) {
         self.known = self.look.take().map(|(_, look)| look).or(self.known.take());
-        self.locked_out = None;
-        self.silent_since.get_or_insert(now);
-        self.misses = self.misses.saturating_add(1);
-        self.try_again = now + RETRY;
+        self.health.locked_out = None;
+        self.health.silent_since.get_or_insert(now);
+        self.health.misses = self.health.misses.saturating_add(1);
+        self.health.try_again = now + RETRY;
     }
 }
 #[cfg(test)]
@@ -468,7 +497,10 @@ mod tests {
 
     #[test]
     fn what_was_written_after_the_last_answer_counts() {
-        let mut instance = Instance { last_flush: Lsn(100), ..Instance::default() };
+        let mut instance = Instance {
+            wal: WalProgress { last_flush: Lsn(100), ..WalProgress::default() },
+            ..Instance::default()
+        };
         for (end, written) in [(None, 100), (Some(Lsn(700)), 700), (Some(Lsn(300)), 700)] {
             instance.ended_at(end);
             assert_eq!(instance.written(), Lsn(written));

@@ -33,7 +33,7 @@ pub async fn command(context: &JobContext) -> Option<String> {
 /// Returns a parameter from the files of the stopped server, or else from the configuration.
 pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
     let own = &context.settings.postgres;
-    let configured = own.parameters.get(name).or_else(|| own.recovery_conf.get(name));
+    let configured = own.parameters.get(name).or_else(|| own.recovery.standby.get(name));
     read_parameter(&context.settings.paths, name).await.or_else(|| configured.cloned())
 }
 

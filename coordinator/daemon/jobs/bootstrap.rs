@@ -71,7 +71,7 @@ async fn complete(context: &JobContext, bootstraps: bool) -> anyhow::Result<()> 
 
 /// Creates the configured superuser, if it has a password.
 pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
-    let superuser = &context.settings.node.postgresql.superuser;
+    let superuser = &context.settings.node.postgresql.roles.superuser;
     if superuser.password.is_none() {
         return Ok(());
     }
@@ -92,13 +92,15 @@ async fn make_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::Res
     )
     .await?;
     let postgresql = &context.settings.node.postgresql;
-    let superuser = &postgresql.superuser;
-    let replication = &postgresql.replication;
+    let superuser = &postgresql.roles.superuser;
+    let replication = &postgresql.roles.replication;
     if replication.username != superuser.username {
         initdb::ensure(&session, &replication.username, replication.password.as_ref(), &["REPLICATION"])
             .await?;
     }
-    if let Some(rewind) = postgresql.rewind.as_ref().filter(|rewind| rewind.username != superuser.username) {
+    if let Some(rewind) =
+        postgresql.roles.rewind.as_ref().filter(|rewind| rewind.username != superuser.username)
+    {
         if rewind.username != replication.username {
             initdb::ensure(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
         }
@@ -149,7 +151,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     // The passwords in the backup may be unknown, so the local superuser needs none. The name of
     // this file also marks the server as closed to clients.
     let hba = settings.paths.closed_hba();
-    let superuser = &settings.node.postgresql.superuser.username;
+    let superuser = &settings.node.postgresql.roles.superuser.username;
     let lines = format!("local all \"{superuser}\" trust\n");
     let file = hba.clone();
     off_loop(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
@@ -231,7 +233,7 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
             if look.as_ref().is_some_and(|look| !look.in_recovery) {
                 return Ok(true);
             }
-            if look.is_some_and(|look| look.replay_paused) && !told {
+            if look.is_some_and(|look| look.standby.replay_paused) && !told {
                 let limits = controldata::read(&settings.paths).await?.limits;
                 if parameters::are_lower(&session, &limits).await? {
                     return Ok(false);

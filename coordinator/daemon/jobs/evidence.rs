@@ -147,7 +147,7 @@ async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lead
 /// record.
 async fn promise(context: &JobContext, leader: &NodeName) -> anyhow::Result<CommitGuarantee> {
     let cluster = &context.settings.cluster;
-    if cluster.synchronous_mode == SynchronousMode::Off || cluster.standby_cluster.is_some() {
+    if cluster.synchronous.mode == SynchronousMode::Off || cluster.standby_cluster.is_some() {
         return Ok(CommitGuarantee::Asynchronous);
     }
     let view = context.dcs.load().await.context("reading the record of synchronous standbys")?;
@@ -207,7 +207,7 @@ pub async fn refused(context: &JobContext, why: &anyhow::Error) {
 /// Saves the last line of the audit log in the store.
 pub async fn remember(context: &JobContext) {
     let me = &context.settings.node.name;
-    let known = context.view.audits.get(me).map(String::as_str);
+    let known = context.view.protection.audits.get(me).map(String::as_str);
     record_in_store(me, &context.settings.paths, &context.dcs, known).await;
 }
 

@@ -65,7 +65,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
     };
     let arguments = &settings.node.bootstrap.initdb;
     let room = free_places(context, room, places_outside(arguments, Vec::new())).await?;
-    let superuser = login(&settings.node.postgresql.superuser);
+    let superuser = login(&settings.node.postgresql.roles.superuser);
     let complete = tool::initdb(&settings.paths, room.path(), arguments, &superuser).await?;
     install(context, room, complete).await?;
     if settings.postgres.pg_hba.is_none() && arguments.trust_the_host() {
@@ -112,14 +112,14 @@ pub async fn clone(context: &JobContext, from: &NodeName, plain: bool) -> anyhow
     off_loop(move || UnfinishedWork::Vanished.clear(&paths)).await?;
     let methods = match plain {
         true => &[ReplicaMethod::Basebackup][..],
-        false => &context.settings.postgres.create_replica_methods,
+        false => &context.settings.postgres.cloning.create_replica_methods,
     };
     first_of(context, methods.iter(), CloneSource::Member(from)).await
 }
 
 /// Creates a replica without a leader, with the first method of the operator that supports that.
 pub async fn restore(context: &JobContext) -> anyhow::Result<JobEffect> {
-    let methods = context.settings.postgres.create_replica_methods.iter();
+    let methods = context.settings.postgres.cloning.create_replica_methods.iter();
     first_of(context, methods.filter(|method| method.needs_no_leader()), CloneSource::Nothing).await
 }
 
@@ -127,8 +127,12 @@ pub async fn restore(context: &JobContext) -> anyhow::Result<JobEffect> {
 pub async fn clone_remote(context: &JobContext) -> anyhow::Result<JobEffect> {
     let remote =
         context.settings.cluster.standby_cluster.as_ref().context("standby_cluster is not set any more")?;
-    first_of(context, context.settings.postgres.first_standby_methods.iter(), CloneSource::Remote(remote))
-        .await
+    first_of(
+        context,
+        context.settings.postgres.cloning.first_standby_methods.iter(),
+        CloneSource::Remote(remote),
+    )
+    .await
 }
 
 /// What a new data directory is copied from.
@@ -214,12 +218,13 @@ async fn copy(
         })
         .await?
     };
-    let places = places_outside(&settings.postgres.basebackup, tablespaces(context, host, port).await);
+    let places =
+        places_outside(&settings.postgres.cloning.basebackup, tablespaces(context, host, port).await);
     let room = free_places(context, room, places).await?;
     let order = CloneOptions {
         source: settings.source(host, port),
         system_id,
-        options: settings.postgres.basebackup.clone(),
+        options: settings.postgres.cloning.basebackup.clone(),
         version: settings.version,
     };
     let complete = clone::clone(&settings.paths, room.path(), &order, &context.progress).await?;
@@ -404,8 +409,8 @@ pub(super) fn request(
         known_names: paths::named(&settings.paths.data_dir, &settings.postgres.parameters),
         permission: RemovalSettings {
             grounds,
-            after_failed_rewind: settings.postgres.remove_data_directory_on_rewind_failure,
-            when_diverged: settings.postgres.remove_data_directory_on_diverged_timelines,
+            after_failed_rewind: settings.postgres.repair.remove_data_directory_on_rewind_failure,
+            when_diverged: settings.postgres.repair.remove_data_directory_on_diverged_timelines,
             named: (grounds == RemovalReason::Reinitialize).then(|| settings.node.name.clone()),
             our_marker: UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some(),
             paused: settings.cluster.pause && grounds != RemovalReason::Reinitialize,

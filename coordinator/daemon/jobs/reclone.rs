@@ -46,9 +46,14 @@ pub async fn reclone(
     let room = evidence::room(context, leader).await;
     let mut asked = request(context, grounds, Some(leadership(context, leader).await?))?;
     evidence::complete(context, &mut asked, leader, room).await;
-    let options = settings.postgres.basebackup.clone();
+    let options = settings.postgres.cloning.basebackup.clone();
     let own = !plain
-        && settings.postgres.create_replica_methods.iter().any(|method| *method != ReplicaMethod::Basebackup);
+        && settings
+            .postgres
+            .cloning
+            .create_replica_methods
+            .iter()
+            .any(|method| *method != ReplicaMethod::Basebackup);
     let apart = off_loop(move || {
         data_dir::check_without_stopping(&paths, &asked).map_err(std::io::Error::other)?;
         match own {
@@ -87,7 +92,7 @@ async fn copy(
     let order = CloneOptions {
         source: settings.source(&host, port),
         system_id: Some(system_id),
-        options: settings.postgres.basebackup.clone(),
+        options: settings.postgres.cloning.basebackup.clone(),
         version: settings.version,
     };
     let complete = tool::clone(&settings.paths, beside.path(), &order, &context.progress).await?;

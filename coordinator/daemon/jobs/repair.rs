@@ -53,7 +53,7 @@ pub async fn rewind(context: &JobContext, from: &NodeName) -> anyhow::Result<Job
     // Since PostgreSQL 15, `pg_rewind` reads every file of the source, even one of size 0. It would
     // fail at a socket or pipe and leave this directory half rewound.
     let record = context.view.members.get(from).filter(|_| context.settings.version >= 150_000);
-    if let Some(file) = record.and_then(|record| record.special_file.as_ref()) {
+    if let Some(file) = record.and_then(|record| record.data_dir.special_file.as_ref()) {
         anyhow::bail!(
             "pg_rewind cannot read {file}, a socket or named pipe in the data directory of {from}: reinitialize this node by name \
              (matriarchctl reinit), and put such files elsewhere (unix_socket_directories)"
@@ -92,7 +92,7 @@ async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) ->
     conf::put(&settings.paths, &conf).await?;
     let order = RewindOptions {
         source: settings.remote(&host, port),
-        options: settings.postgres.rewind.clone(),
+        options: settings.postgres.repair.rewind.clone(),
         restore_command: archive::setting(context, "restore_command").await,
         archive_command: archive::command(context).await,
         version: settings.version,

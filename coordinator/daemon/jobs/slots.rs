@@ -99,7 +99,7 @@ async fn originals(
     );
     let names: Vec<String> = names.iter().cloned().collect();
     let found = slots::read(&leader, &names).await?;
-    let meant = |original: &LeaderSlot| match settings.cluster.slots.get(&original.name) {
+    let meant = |original: &LeaderSlot| match settings.cluster.slots.permanent.get(&original.name) {
         Some(PermanentSlot::Logical { database, plugin }) => {
             *database == original.database && *plugin == original.plugin
         }

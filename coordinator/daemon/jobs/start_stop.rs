@@ -204,7 +204,7 @@ async fn start_primary_from(
     }
     conf::put(&settings.paths, &conf).await?;
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
-    let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.primary_start_timeout);
+    let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.failover.primary_start_timeout);
     let wait = timeout.unwrap_or(wait);
     start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await
 }
@@ -260,8 +260,11 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     let (Some(postmaster), Some(session)) = (&context.postmaster, &context.session) else {
         bail!("Postgres does not answer");
     };
-    operator_command::pre_promote(settings.postgres.pre_promote.as_deref(), settings.postgres.pg_ctl_timeout)
-        .await?;
+    operator_command::pre_promote(
+        settings.postgres.commands.pre_promote.as_deref(),
+        settings.postgres.pg_ctl_timeout,
+    )
+    .await?;
     if context.unpromoted {
         archive::reject_damaged_wal(context, postmaster).await?;
     }
@@ -320,7 +323,7 @@ async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> any
             {
                 tracing::info!("no checkpoint before the stop: {error:#}");
             }
-            let limit = settings.cluster.primary_stop_timeout;
+            let limit = settings.cluster.failover.primary_stop_timeout;
             let patience = match how {
                 ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE),
                 _ if limit.is_zero() => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
@@ -328,7 +331,7 @@ async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> any
             };
             if mode != StopMode::Immediate {
                 operator_command::before_stop(
-                    settings.postgres.before_stop.as_deref(),
+                    settings.postgres.commands.before_stop.as_deref(),
                     fast_deadline(context),
                 )
                 .await;
@@ -348,7 +351,7 @@ async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> any
 }
 
 fn fast_deadline(context: &JobContext) -> Duration {
-    let limit = context.settings.cluster.primary_stop_timeout;
+    let limit = context.settings.cluster.failover.primary_stop_timeout;
     if limit.is_zero() { context.settings.postgres.pg_ctl_timeout } else { limit }
 }
 

@@ -254,8 +254,8 @@ impl RunningCallback {
 impl Node {
     /// Calls the callbacks for changes of the server.
     pub(crate) fn call_back(&mut self, status: &NodeStatus) {
-        let ours = status.state == PostgresState::Running && !self.postgres.takeover.is_pending();
-        let role = ours.then_some(status.role);
+        let ours = status.postgres.state == PostgresState::Running && !self.postgres.takeover.is_pending();
+        let role = ours.then_some(status.postgres.role);
         self.notice(role, status.lease.is_some());
     }
 
@@ -263,15 +263,15 @@ impl Node {
     /// IP address before another node becomes leader.
     pub(crate) async fn call_back_release(&mut self) {
         if self.notice(None, false) {
-            self.callbacks.settle().await;
+            self.hooks.callbacks.settle().await;
         }
     }
 
     fn notice(&mut self, role: Option<PostgresRole>, leads: bool) -> bool {
         let job = self.jobs.running().map(|job| job.task);
         let (of, process) = (of(&self.config.settings), self.postgres.instance.process());
-        self.callbacks.notice(&of, role, process, job.as_ref());
-        self.callbacks.lost(&of, process, leads)
+        self.hooks.callbacks.notice(&of, role, process, job.as_ref());
+        self.hooks.callbacks.lost(&of, process, leads)
     }
 
     /// Calls `on_stop` if this task has stopped the server.
@@ -283,17 +283,17 @@ impl Node {
             _ => return,
         };
         let handed_over = mode == StopMode::Handover && self.requests.shutdown.is_none();
-        self.callbacks.stopped(&of(&self.config.settings), handed_over);
+        self.hooks.callbacks.stopped(&of(&self.config.settings), handed_over);
     }
 
     /// Calls `on_reload`.
     pub(crate) fn call_back_reloaded(&mut self) {
-        self.callbacks.reloaded(&of(&self.config.settings));
+        self.hooks.callbacks.reloaded(&of(&self.config.settings));
     }
 }
 
 fn of(settings: &Settings) -> CallbackSettings<'_> {
-    CallbackSettings { commands: &settings.postgres.callbacks, scope: &settings.node.scope }
+    CallbackSettings { commands: &settings.postgres.commands.callbacks, scope: &settings.node.scope }
 }
 
 #[cfg(test)]

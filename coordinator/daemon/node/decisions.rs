@@ -495,7 +495,7 @@ impl Node {
 
 /// The position of a standby that does not stream.
 fn dry(look: &ServerStatus) -> Option<Lsn> {
-    let streams = look.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+    let streams = look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
     (look.in_recovery && !streams).then(|| look.position())
 }
 

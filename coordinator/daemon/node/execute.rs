@@ -134,7 +134,7 @@ impl Node {
                 };
                 tracing::warn!("deleted the leader key of {}: {why}", leader.name);
             }
-            Step::Fence(_) => self.leader_contact.fencer.fence(),
+            Step::Fence(_) => self.members.leader_contact.fencer.fence(),
             Step::ClaimTimeline(claim) => {
                 if !self.lease.claim(*claim).await? {
                     bail!("another node leads, or has claimed a timeline since: looking again");
@@ -154,12 +154,12 @@ impl Node {
                 // If the request changed meanwhile, the next cycle reads the new one.
                 self.store.dcs.clear_failover(Some(*revision)).await?;
             }
-            Step::Ask(names) => self.peers.ask(names, None),
+            Step::Ask(names) => self.members.peers.ask(names, None),
             Step::Summon(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;
                 let summons = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
-                self.peers.ask(names, summons.as_ref());
+                self.members.peers.ask(names, summons.as_ref());
             }
             Step::SeekLeave(names) => self.seek_leave(names),
             Step::SeekVotes { names, epoch } => self.seek_votes(names, *epoch),
@@ -208,7 +208,7 @@ impl Node {
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
             replacement: None,
-            untested: self.smoke_test.holds_clients(),
+            untested: self.hooks.smoke_test.holds_clients(),
         }
     }
 
@@ -311,7 +311,7 @@ impl Node {
         let conf = standby_conf(&settings, upstream, &limits).await;
         let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
         self.postgres.instance.follows(upstream.cloned());
-        if let Some(called) = &mut self.peers.called {
+        if let Some(called) = &mut self.members.peers.called {
             called.turned = upstream.is_none().then(Moment::now);
         }
         if followed == UpstreamChange::NeedsRestart {
@@ -459,7 +459,7 @@ pub fn merge(node: &mut Node, done: &FinishedJob) {
         Ok(JobEffect::Stopped) => node.postgres.instance.ended(true),
         Ok(JobEffect::OtherData) => {
             node.postgres.instance.ended(true);
-            node.quarantine_worker.start_round_now();
+            node.background.quarantine_worker.start_round_now();
         }
         // A failed checkpoint does not affect the server.
         Err(_) if done.task == Task::Checkpoint => {}

@@ -121,29 +121,35 @@ impl Node {
         let cluster = &self.config.settings.cluster;
         let look = self.postgres.instance.look().map(|(_, look)| look);
         let standby = look.filter(|look| look.in_recovery);
-        let waits = cluster.synchronous_mode != SynchronousMode::Off
-            && !cluster.failure_timeout.is_zero()
+        let waits = cluster.synchronous.mode != SynchronousMode::Off
+            && !cluster.failover.failure_timeout.is_zero()
             && !cluster.pause;
         let received = standby.map(ServerStatus::position).unwrap_or_default();
         let me = &self.config.settings.node.name;
         let wanted = view.filter(|_| waits && standby.is_some()).and_then(|view| {
             // After the leader was replaced, its host is still watched until this server is promoted.
-            let last = || self.leader_contact.target.borrow().as_ref().map(|target| target.leader.clone());
+            let last =
+                || self.members.leader_contact.target.borrow().as_ref().map(|target| target.leader.clone());
             let key = view.leader.as_ref().map(|key| key.name.clone()).filter(|leader| leader != me);
-            target(view, key.or_else(last)?, cluster.failure_timeout)
+            target(view, key.or_else(last)?, cluster.failover.failure_timeout)
         });
-        self.leader_contact.target.send_if_modified(|target| {
+        self.members.leader_contact.target.send_if_modified(|target| {
             let differs = *target != wanted;
             *target = wanted;
             differs
         });
-        self.leader_contact.listen(received)
+        self.members.leader_contact.listen(received)
     }
 
     /// The epoch of the leader whose host does not answer to this node.
     pub(crate) fn silent_leader_epoch(&self, view: &ClusterView) -> Epoch {
-        let failure_timeout = self.config.settings.cluster.failure_timeout;
-        LeaderSilence::epoch(self.leader_contact.silence.as_ref(), view, Moment::now(), failure_timeout)
+        let failure_timeout = self.config.settings.cluster.failover.failure_timeout;
+        LeaderSilence::epoch(
+            self.members.leader_contact.silence.as_ref(),
+            view,
+            Moment::now(),
+            failure_timeout,
+        )
     }
 }
 

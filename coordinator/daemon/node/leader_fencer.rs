@@ -70,8 +70,9 @@ impl Node {
     pub(crate) fn ask_fencer(&mut self, view: Option<&ClusterView>) -> Option<FencerAnswer> {
         let is_standby = self.postgres.instance.look().is_some_and(|(_, look)| look.in_recovery);
         let (node, cluster) = (&self.config.settings.node, &self.config.settings.cluster);
-        let is_on = node.matriarch.remote_fencing && !cluster.pause && !cluster.failure_timeout.is_zero();
-        let fencer = &mut self.leader_contact.fencer;
+        let is_on =
+            node.matriarch.remote_fencing && !cluster.pause && !cluster.failover.failure_timeout.is_zero();
+        let fencer = &mut self.members.leader_contact.fencer;
         let wanted = view.filter(|_| is_standby && is_on).and_then(|view| {
             // After its key was deleted, the election needs to know that the old leader cannot answer.
             let Some(key) = view.leader.as_ref().filter(|key| key.name != node.name) else {
@@ -86,8 +87,8 @@ impl Node {
                     .as_deref()
                     .filter(|_| member.takes_writes())
                     .and_then(rest_address)?,
-                key: FencerKey::derive(view.secret.as_ref()?.reveal(), key.name.as_str()),
-                pause: cluster.failure_timeout / QUESTIONS,
+                key: FencerKey::derive(view.protection.secret.as_ref()?.reveal(), key.name.as_str()),
+                pause: cluster.failover.failure_timeout / QUESTIONS,
             })
         });
         let differs =
@@ -103,7 +104,10 @@ impl Node {
                 fencer_terms(seen).filter(|_| self.config.settings.node.matriarch.remote_fencing)?;
             Some(RemoteTerms {
                 address: fence.rest_address()?,
-                key: FencerKey::derive(seen.view().secret.as_ref()?.reveal(), seen.me.name.as_str()),
+                key: FencerKey::derive(
+                    seen.view().protection.secret.as_ref()?.reveal(),
+                    seen.me.name.as_str(),
+                ),
                 epoch: held.epoch,
                 revision: held.revision,
                 daemon: std::process::id(),

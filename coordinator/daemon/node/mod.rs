@@ -67,17 +67,35 @@ pub struct Node {
     pub(crate) requests: Requests,
     pub(crate) wakeup: Wakeup,
     pub(crate) jobs: JobRunner,
-    pub(crate) quarantine_worker: QuarantineWorker,
-    pub(crate) peers: Peers,
-    pub(crate) leader_contact: LeaderContact,
+    /// Work that runs beside the main loop as long as the daemon.
+    pub(crate) background: BackgroundWork,
+    /// The connections to other members.
+    pub(crate) members: OtherMembers,
     pub(crate) failsafe: Failsafe,
     pub(crate) publisher: Publisher,
-    pub(crate) callbacks: Callbacks,
-    pub(crate) smoke_test: SmokeTest,
+    /// The operator's commands that run when the server changes.
+    pub(crate) hooks: OperatorHooks,
     /// Work that fails repeatedly.
     pub(crate) retries: Retries,
+}
+
+/// Work that runs beside the main loop as long as the daemon.
+pub struct BackgroundWork {
+    pub(crate) quarantine_worker: QuarantineWorker,
     /// Tasks that must run as long as the daemon.
-    background: JoinSet<()>,
+    tasks: JoinSet<()>,
+}
+
+/// The connections to other members.
+pub struct OtherMembers {
+    pub(crate) peers: Peers,
+    pub(crate) leader_contact: LeaderContact,
+}
+
+/// The operator's commands that run when the server changes.
+pub struct OperatorHooks {
+    pub(crate) callbacks: Callbacks,
+    pub(crate) smoke_test: SmokeTest,
 }
 
 /// The parts from which a node is built.
@@ -125,8 +143,10 @@ impl Node {
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
         Self {
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),
-            peers: Peers::new(client.clone(), &settings.node.scope, members),
-            leader_contact,
+            members: OtherMembers {
+                peers: Peers::new(client.clone(), &settings.node.scope, members),
+                leader_contact,
+            },
             config,
             store: parts.store,
             lease: parts.lease,
@@ -134,13 +154,14 @@ impl Node {
             requests: parts.requests,
             wakeup: Wakeup::new(parts.refresh),
             jobs: JobRunner::default(),
-            quarantine_worker: parts.quarantine_worker,
+            background: BackgroundWork { quarantine_worker: parts.quarantine_worker, tasks: background },
             failsafe: Failsafe::new(parts.promises, client),
             publisher,
-            callbacks: Callbacks::new(retries.clone()),
-            smoke_test: SmokeTest::default(),
+            hooks: OperatorHooks {
+                callbacks: Callbacks::new(retries.clone()),
+                smoke_test: SmokeTest::default(),
+            },
             retries,
-            background,
         }
     }
 
@@ -196,7 +217,7 @@ impl Node {
         if self.config.unchecked && Moment::now() >= self.config.check_at {
             self.fit().await;
         }
-        self.config.must_apply |= self.quarantine_worker.has_caught_up();
+        self.config.must_apply |= self.background.quarantine_worker.has_caught_up();
         if !self.config.unchecked
             && !self.postgres.takeover.is_pending()
             && std::mem::take(&mut self.config.must_apply)
@@ -207,14 +228,15 @@ impl Node {
         self.due_restart();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
-        self.leader_contact.cut_off = is_cut_off(&observation).unwrap_or(self.leader_contact.cut_off);
+        self.members.leader_contact.cut_off =
+            is_cut_off(&observation).unwrap_or(self.members.leader_contact.cut_off);
         let decision = decide(&observation, self.decisions.memory.clone());
         self.jobs.outcome = None;
         let memory = std::mem::replace(&mut self.decisions.memory, decision.memory.clone());
         if self.decisions.saved_memory.read_again(&mut self.decisions.memory) {
-            self.peers.recall(self.decisions.saved_memory.members());
+            self.members.peers.recall(self.decisions.saved_memory.members());
         }
-        self.decisions.saved_memory.keep(&self.decisions.memory, self.peers.addresses());
+        self.decisions.saved_memory.keep(&self.decisions.memory, self.members.peers.addresses());
         self.wakeup.at = decision.wake;
         self.say(&decision, observation.now);
         self.note_progress(&decision);
@@ -237,7 +259,7 @@ impl Node {
                 self.part_ended("the lease thread").await;
             },
             Some(_) = self.requests.waiting_clients.join_next() => {}
-            Some(_) = self.background.join_next() => self.part_ended("a part beside the loop").await,
+            Some(_) = self.background.tasks.join_next() => self.part_ended("a part beside the loop").await,
             why = self.store.connection.ended() => self.embedded_store_ended(&why).await,
             () = self.publisher.writes.written() => {}
             () = self.postgres.instance.exited() => {
@@ -263,16 +285,16 @@ impl Node {
             },
             () = self.postgres.takeover.next() => {}
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.rewritten(),
-            quarantine_task = self.quarantine_worker.next() => {
+            quarantine_task = self.background.quarantine_worker.next() => {
                 let context = self.context();
-                self.quarantine_worker.begin(quarantine_task, context, &self.retries);
+                self.background.quarantine_worker.begin(quarantine_task, context, &self.retries);
             }
             (id, said) = self.requests.reinit_checks.next() => self.requests.set_consent(id, said),
             done = self.jobs.next() => self.finish(done),
-            () = self.peers.next() => {}
-            () = self.leader_contact.changed() => {}
+            () = self.members.peers.next() => {}
+            () = self.members.leader_contact.changed() => {}
             () = self.failsafe.next() => {}
-            () = self.smoke_test.ended() => {}
+            () = self.hooks.smoke_test.ended() => {}
             read = self.postgres.history_reader.next() => self.postgres.leader_history = read.or(self.postgres.leader_history.take()),
             Some(asked) = self.requests.inbox.recv() => self.asked(asked).await,
             signal = self.requests.signals.recv() => match signal {

@@ -3,8 +3,8 @@
 use config::{SynchronousMode, VersionFeature};
 use coordinator::{
     ControlState, DataDirState, DiskState, Job, JobsState, LeaderHost, Observation, OpenRequests,
-    ProcessState, ReplicationSlot, RunningPostgres, Standby, StoreState, Task, Timelines, Unfinished,
-    Upstream, WalSender,
+    ProcessState, ReplicationSlot, RunningPostgres, Standby, Storage, StoreState, Task, Timelines,
+    Unfinished, Upstream, WalSender,
 };
 use dcs::{Lsn, Moment, Timeline};
 
@@ -25,7 +25,7 @@ impl Node {
         let seen = self.store.watched.borrow().clone();
         if let Some(view) = &seen.view {
             let memory = &self.decisions.memory;
-            self.peers.learn(view, |name| memory.awaits(name));
+            self.members.peers.learn(view, |name| memory.awaits(name));
         }
         let lease = self.lease.state.borrow().clone();
         let data = self.data(lease.leading().is_some());
@@ -45,7 +45,7 @@ impl Node {
         let reachable = seen.reachable && (!lease.silent || lease.leading().is_some());
         let (now, ttl) = (Moment::now(), self.config.settings.cluster.ttl);
         let known = seen.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
-        if let Some(called) = self.peers.called.as_mut().filter(|_| !reachable) {
+        if let Some(called) = self.members.peers.called.as_mut().filter(|_| !reachable) {
             called.extend_during_outage(known, now, ttl);
         }
         let failover_due = seen.view.as_ref().and_then(|view| {
@@ -67,26 +67,27 @@ impl Node {
                 released: lease.released,
                 failover_due,
                 restored: None,
-            },
-            // Must be read after the lease, see `Failsafe::facts`.
+            }, // Must be read after the lease, see `Failsafe::facts`.
             failsafe: self.failsafe.facts(),
             sync: self.store.sync_writes,
             lease: lease.held,
             postgres,
-            data,
-            disk: DiskState { deleted: self.vanished(), full: self.postgres.instance.disk().is_full() },
-            timelines: Timelines {
-                leader: self.postgres.leader_history.clone(),
-                own: timeline_history::switches(&self.config.settings.paths, timeline),
+            storage: Storage {
+                data,
+                disk: DiskState { deleted: self.vanished(), full: self.postgres.instance.disk().is_full() },
+                timelines: Timelines {
+                    leader: self.postgres.leader_history.clone(),
+                    own: timeline_history::switches(&self.config.settings.paths, timeline),
+                },
             },
             takeover: self.postgres.takeover.state(),
             jobs: JobsState { running: self.job(), ended: self.jobs.outcome.clone() },
-            peers: self.peers.answers(),
+            peers: self.members.peers.answers(),
             leader_host,
             requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),
-                detach: self.peers.called.clone(),
+                detach: self.members.peers.called.clone(),
             },
         }
     }
@@ -134,11 +135,9 @@ impl Node {
     /// Returns true if replay is paused because the primary has larger settings. An operator can
     /// also pause replay, so compare the settings with `pg_control`.
     async fn is_insufficient(&self) -> bool {
-        let paused = self
-            .postgres
-            .instance
-            .look()
-            .is_some_and(|(_, look)| look.replay_paused && VersionFeature::ReplayPauses.of(look.version));
+        let paused = self.postgres.instance.look().is_some_and(|(_, look)| {
+            look.standby.replay_paused && VersionFeature::ReplayPauses.of(look.version)
+        });
         let Some(session) = self.postgres.instance.session().filter(|_| paused) else { return false };
         let limits = self.limits().await;
         match parameters::are_lower(&session, &limits).await {
@@ -175,7 +174,7 @@ impl Node {
     fn without_memory(&self) -> Option<String> {
         let why = self.decisions.saved_memory.unreadable.as_ref()?;
         let cluster = &self.config.settings.cluster;
-        let guarded = cluster.synchronous_mode != SynchronousMode::Off || cluster.failsafe_mode;
+        let guarded = cluster.synchronous.mode != SynchronousMode::Off || cluster.failsafe_mode;
         let instance = &self.postgres.instance;
         let follows = instance.process() == ProcessState::Gone
             || instance.look().is_some_and(|(_, look)| look.in_recovery);
@@ -308,10 +307,10 @@ impl Node {
 
 fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPostgres {
     let standby = look.in_recovery.then(|| Standby {
-        received: Some(look.received).filter(|at| *at > Lsn(0)),
-        replayed: look.replayed,
-        streaming: look.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming"),
-        paused: look.replay_paused,
+        received: Some(look.standby.received).filter(|at| *at > Lsn(0)),
+        replayed: look.standby.replayed,
+        streaming: look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming"),
+        paused: look.standby.replay_paused,
     });
     RunningPostgres {
         at,
@@ -339,7 +338,7 @@ fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPost
                 synced: slot.synced,
             })
             .collect(),
-        syncs_slots: look.syncs_slots,
+        syncs_slots: look.standby.syncs_slots,
         senders: look.senders.iter().filter_map(|sender| sender_of(sender, look, commit)).collect(),
         standby_names: look.standby_names.clone(),
         quiet: look.quiet,

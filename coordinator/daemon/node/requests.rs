@@ -70,9 +70,9 @@ impl Node {
                 Err(why) => CommandReply::text(500, why),
             },
             RestCommand::DetachRequest { leader, epoch } => {
-                let turned = self.peers.called.as_ref().filter(|before| before.epoch == epoch);
+                let turned = self.members.peers.called.as_ref().filter(|before| before.epoch == epoch);
                 let turned = turned.and_then(|before| before.turned);
-                self.peers.called = Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
+                self.members.peers.called = Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
                 CommandReply::text(200, "heard")
             }
             RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
@@ -157,7 +157,7 @@ impl Node {
     /// `ttl`. Not with synchronous replication: a standby that replaces a silent leader relies on `ttl`.
     async fn lengthen_lease(&self) {
         let (cluster, lease) = (&self.config.settings.cluster, self.lease.state.borrow().clone());
-        let is_short = cluster.ttl < HANDOVER_TTL && cluster.synchronous_mode == SynchronousMode::Off;
+        let is_short = cluster.ttl < HANDOVER_TTL && cluster.synchronous.mode == SynchronousMode::Off;
         if !is_short || lease.leading().is_none() || lease.silent {
             return;
         }
@@ -377,7 +377,7 @@ impl Node {
         let mut settings = Settings::clone(&self.config.settings);
         let postgres = &mut settings.postgres;
         let everywhere =
-            [&mut postgres.parameters, &mut postgres.recovery_conf, &mut postgres.standby_recovery];
+            [&mut postgres.parameters, &mut postgres.recovery.standby, &mut postgres.recovery.standby_leader];
         for parameters in everywhere.into_iter().chain(postgres.overlays.parameters_mut()) {
             match self.config.catalog.fit(&settings.paths, parameters).await {
                 Ok(changes) => changes.iter().for_each(|change| tracing::warn!("{change}")),

@@ -45,7 +45,7 @@ impl Node {
             role: request.role.clone(),
             below_version: request.postgres_version.as_ref().map(|(version, _)| *version),
             if_pending: request.restart_pending,
-            pending: self.publisher.status.borrow().pending_restart_flag,
+            pending: self.publisher.status.borrow().restart.pending,
             timeout: request.timeout,
         }
     }
@@ -120,7 +120,7 @@ impl Node {
 
     /// How long to wait for a start if the request has no timeout.
     fn start_patience(&self) -> Duration {
-        let limit = self.config.settings.cluster.primary_start_timeout;
+        let limit = self.config.settings.cluster.failover.primary_start_timeout;
         if limit.is_zero() { self.config.settings.postgres.pg_ctl_timeout } else { limit }
     }
 }
@@ -143,8 +143,11 @@ async fn outcome(
     until: Moment,
 ) -> CommandReply {
     let begun = Moment::now();
-    let answers =
-        async { told.wait_for(|status| status.server.is_some() && status.looked > begun).await.is_ok() };
+    let answers = async {
+        told.wait_for(|status| status.postgres.server.is_some() && status.postgres.checked_at > begun)
+            .await
+            .is_ok()
+    };
     tokio::select! {
         biased;
         () = server.exited() => CommandReply::text(503, "restart failed"),

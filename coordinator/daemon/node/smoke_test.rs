@@ -88,7 +88,7 @@ impl Node {
     /// Called when this node has become the leader. If an operator asked the old leader to hand
     /// over, the new primary is tested.
     pub(crate) fn expect_smoke_test(&mut self) {
-        self.smoke_test.end();
+        self.hooks.smoke_test.end();
         let view = self.store.watched.borrow().view.clone();
         let Some(request) = view.as_ref().and_then(|view| view.failover.as_ref()) else { return };
         // A request with a reason is that of a member whose own test failed.
@@ -97,28 +97,28 @@ impl Node {
         let tests = self.config.settings.postgres.hooks.smoke_test.is_some()
             && self.config.settings.cluster.standby_cluster.is_none();
         if let Some(former) = former.filter(|_| tests) {
-            self.smoke_test.state = SmokeTestState::Due(former);
+            self.hooks.smoke_test.state = SmokeTestState::Due(former);
         }
     }
 
     /// Begins the test when Postgres takes writes, and asks the old primary to lead again after a
     /// failure.
     pub(crate) fn go_on_with_smoke_test(&mut self, takes_writes: bool) {
-        if self.smoke_test.state == SmokeTestState::Idle {
+        if self.hooks.smoke_test.state == SmokeTestState::Idle {
             return;
         }
         if self.lease.state.borrow().leading().is_none() {
-            return self.smoke_test.end();
+            return self.hooks.smoke_test.end();
         }
         let context = self.context();
-        match &mut self.smoke_test.state {
+        match &mut self.hooks.smoke_test.state {
             SmokeTestState::Due(former) if takes_writes => {
                 let Some(setting) = context.settings.postgres.hooks.smoke_test.clone() else {
-                    return self.smoke_test.end();
+                    return self.hooks.smoke_test.end();
                 };
                 tracing::info!("the smoke test begins");
-                self.smoke_test.state = SmokeTestState::Runs(former.clone());
-                self.smoke_test.work.spawn(async move { run(&setting, &context).await });
+                self.hooks.smoke_test.state = SmokeTestState::Runs(former.clone());
+                self.hooks.smoke_test.work.spawn(async move { run(&setting, &context).await });
             }
             SmokeTestState::Failed { former, why, until, again } => {
                 let now = Moment::now();
@@ -128,7 +128,7 @@ impl Node {
                         "clients are let in although the smoke test failed ({why}), because {former} did not take over again \
                          within {GO_BACK:?}"
                     );
-                    return self.smoke_test.end();
+                    return self.hooks.smoke_test.end();
                 }
                 if now >= *again {
                     *again = now + AGAIN;
@@ -141,7 +141,7 @@ impl Node {
                             context.settings.node.name
                         )),
                     };
-                    self.smoke_test.work.spawn(async move { ask(&context, &request).await });
+                    self.hooks.smoke_test.work.spawn(async move { ask(&context, &request).await });
                 }
                 self.wakeup.at = self.wakeup.at.min(*again);
             }

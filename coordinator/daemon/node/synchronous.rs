@@ -31,10 +31,10 @@ impl Node {
         // A running primary writes its own WAL, so it counts as not switched.
         let standby = Some(look).filter(|look| look.in_recovery);
         let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
-        let called = self.peers.called.as_ref().filter(|summons| summons.stands(known, now, ttl));
+        let called = self.members.peers.called.as_ref().filter(|summons| summons.stands(known, now, ttl));
         if let (Some(called), Some(look)) = (called, standby) {
             // An earlier observation may have been made between two WAL receivers.
-            let turned = called.turned.is_some_and(|since| at > since) && look.receiver.is_none();
+            let turned = called.turned.is_some_and(|since| at > since) && look.standby.receiver.is_none();
             return if turned { called.epoch } else { Epoch(0) };
         }
         let (Some(key), Some(look)) = (&view.leader, standby) else { return Epoch(0) };
@@ -44,7 +44,7 @@ impl Node {
             let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
             followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
         };
-        let turned = match &look.receiver {
+        let turned = match &look.standby.receiver {
             Some(receiver) => is_leaders(receiver),
             // The next WAL receiver connects to the configured server.
             None => followed.is_some() || self.known_upstream() == Some(None),

@@ -204,7 +204,7 @@ async fn with_session(
     found: &mut LoginProblems,
 ) -> Result<(), QueryError> {
     let postgresql = &settings.node.postgresql;
-    let superuser = &postgresql.superuser.username;
+    let superuser = &postgresql.roles.superuser.username;
     let told = session
         .simple("SELECT current_setting('is_superuser'), current_setting('config_file'), pg_is_in_recovery()")
         .await?;
@@ -223,7 +223,7 @@ async fn with_session(
         // The other roles log in to the primary.
         return Ok(());
     }
-    let replication = &postgresql.replication;
+    let replication = &postgresql.roles.replication;
     match role(session, &replication.username).await? {
         None => found.advice.push(missing(replication, "REPLICATION LOGIN")),
         Some(role) if !role.replication || !role.login => found.obstacles.push(format!(
@@ -240,9 +240,9 @@ async fn with_session(
             replication.username
         ));
     }
-    let (key, other) = match &postgresql.rewind {
+    let (key, other) = match &postgresql.roles.rewind {
         Some(rewind) => ("rewind", rewind),
-        None => ("superuser", &postgresql.superuser),
+        None => ("superuser", &postgresql.roles.superuser),
     };
     match role(session, &other.username).await? {
         None => found.advice.push(missing(other, "LOGIN")),
@@ -267,7 +267,7 @@ fn configured_elsewhere(settings: &Settings, file: &Path) -> Option<String> {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let dir = file.parent()?;
     let differs = real(dir) != real(settings.paths.config_dir());
-    (differs && settings.node.postgresql.custom_conf.is_none())
+    (differs && settings.node.postgresql.conf.custom_conf.is_none())
         .then(|| format!("its configuration is in {0}: write postgresql.config_dir: {0}", dir.display()))
 }
 
@@ -339,13 +339,13 @@ pub async fn complete(settings: &Settings) {
             return Ok(());
         }
         let postgresql = &settings.node.postgresql;
-        let replication = &postgresql.replication;
+        let replication = &postgresql.roles.replication;
         if role(&session, &replication.username).await?.is_none() {
             let (name, password) = (&replication.username, replication.password.as_ref());
             initdb::ensure(&session, name, password, &["REPLICATION"]).await?;
             tracing::info!("made the role {name}, which the server did not have");
         }
-        if let Some(rewind) = &postgresql.rewind
+        if let Some(rewind) = &postgresql.roles.rewind
             && role(&session, &rewind.username).await?.is_none()
         {
             initdb::ensure(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;

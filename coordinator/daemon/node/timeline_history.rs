@@ -73,7 +73,7 @@ impl HistoryReader {
 /// The history of a leader from the store, if it is complete.
 pub fn recorded(view: &ClusterView, member: &NodeName) -> Option<LeaderHistory> {
     let (epoch, record) = (view.leader.as_ref()?.epoch, view.members.get(member)?);
-    let timeline = record.timeline?;
+    let timeline = record.wal.timeline?;
     let rows = view.history.as_deref().unwrap_or_default();
     let past: Vec<_> = rows.iter().filter(|row| row.timeline < timeline).collect();
     let is_whole = (1..timeline.0).eq(past.iter().map(|row| row.timeline.0));

@@ -44,7 +44,7 @@ impl Node {
 
     /// Returns true if commits wait for a standby. The node must then notice its failure at once.
     fn commits_wait(&self) -> bool {
-        self.config.settings.cluster.synchronous_mode != SynchronousMode::Off
+        self.config.settings.cluster.synchronous.mode != SynchronousMode::Off
     }
 
     /// Returns true if a running leader has nothing new to decide.

@@ -109,7 +109,7 @@ impl PgBouncers {
             if now.ended.is_none() {
                 now.become_server(server(status, state.server));
             }
-            now.is_unmanaged = status.pause || status.standby_cluster;
+            now.is_unmanaged = status.settings.pause || status.settings.standby_cluster;
             let changed = now != *state;
             *state = now;
             changed
@@ -193,14 +193,17 @@ impl PgBouncers {
 
 /// Returns what the local server is now. A primary that only does not answer stays the primary.
 fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
-    let state = status.state;
-    let leads = status.lease.is_some() || (status.pause && status.role == PostgresRole::Primary);
+    let state = status.postgres.state;
+    let leads =
+        status.lease.is_some() || (status.settings.pause && status.postgres.role == PostgresRole::Primary);
     let stops = matches!(state, PostgresState::Stopping | PostgresState::Restarting);
     let runs = matches!(state, PostgresState::Running | PostgresState::Unknown | PostgresState::Starting);
     match before {
-        _ if !leads || status.standby_cluster => LocalServerRole::Other,
+        _ if !leads || status.settings.standby_cluster => LocalServerRole::Other,
         LocalServerRole::Primary | LocalServerRole::Stopping if stops => LocalServerRole::Stopping,
-        _ if status.writable && !stops && status.untested.is_empty() => LocalServerRole::Primary,
+        _ if status.postgres.writable && !stops && status.postgres.untested.is_empty() => {
+            LocalServerRole::Primary
+        }
         LocalServerRole::Primary if runs => LocalServerRole::Primary,
         _ => LocalServerRole::Soon,
     }
@@ -209,6 +212,7 @@ fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
 #[cfg(test)]
 mod tests {
     use api::status::LeaseStatus;
+    use api::status::{PostgresStatus, PublishedSettings};
     use dcs::{Epoch, Moment};
 
     use super::*;
@@ -217,9 +221,27 @@ mod tests {
     fn a_primary_stays_one_until_it_ends_or_stops() {
         let name = NodeName::new("n1").unwrap();
         let lease = Some(LeaseStatus { epoch: Epoch(1), until: Moment::now() });
-        let status = NodeStatus { lease, writable: true, ..NodeStatus::unknown("demo".to_owned(), name) };
-        let silent = NodeStatus { writable: false, ..status.clone() };
-        let of = |status: &NodeStatus, state, before| server(&NodeStatus { state, ..status.clone() }, before);
+        let status = NodeStatus {
+            lease,
+            postgres: PostgresStatus {
+                writable: true,
+                ..NodeStatus::unknown("demo".to_owned(), name).postgres
+            },
+            ..NodeStatus::unknown("demo".to_owned(), name)
+        };
+        let silent = NodeStatus {
+            postgres: PostgresStatus { writable: false, ..status.clone().postgres },
+            ..status.clone()
+        };
+        let of = |status: &NodeStatus, state, before| {
+            server(
+                &NodeStatus {
+                    postgres: PostgresStatus { state, ..status.clone().postgres },
+                    ..status.clone()
+                },
+                before,
+            )
+        };
         assert_eq!(of(&status, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Primary);
         assert_eq!(of(&silent, PostgresState::Unknown, LocalServerRole::Primary), LocalServerRole::Primary);
         assert_eq!(of(&silent, PostgresState::Crashed, LocalServerRole::Primary), LocalServerRole::Soon);
@@ -233,7 +255,8 @@ mod tests {
         );
         let lost = NodeStatus { lease: None, ..status.clone() };
         assert_eq!(of(&lost, PostgresState::Running, LocalServerRole::Primary), LocalServerRole::Other);
-        let standby = NodeStatus { standby_cluster: true, ..silent };
+        let standby =
+            NodeStatus { settings: PublishedSettings { standby_cluster: true, ..silent.settings }, ..silent };
         assert_eq!(of(&standby, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Other);
     }
 }

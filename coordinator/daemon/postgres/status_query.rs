@@ -24,6 +24,32 @@ pub struct ServerStatus {
     pub write: Lsn,
     /// Primary: the position up to which WAL is on disk. Standby: zero.
     pub flush: Lsn,
+    /// The values that only a standby has.
+    pub standby: StandbyStatus,
+    /// The timeline of the last checkpoint or restart point.
+    pub checkpoint_timeline: Timeline,
+    /// The value of `synchronous_standby_names` in this session.
+    pub standby_names: String,
+    /// Primary: true if the checkpointer is idle or pauses. It has then read the current settings.
+    /// Standby: true if it has replayed all local WAL and waits for more.
+    pub quiet: bool,
+    /// The standbys and backups that stream from this server.
+    pub senders: Vec<WalSenderRow>,
+    /// The replication slots of this server.
+    pub slots: Vec<SlotRow>,
+    /// The system identifier.
+    pub system_id: SystemId,
+    /// `server_version_num`.
+    pub version: u32,
+    /// True if the server was started so that clients are kept out.
+    pub closed: bool,
+    /// Start time of the postmaster, in seconds since 1970.
+    pub postmaster_start: f64,
+}
+
+/// The values that only a standby has.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StandbyStatus {
     /// Standby: the position up to which WAL was received and is on disk.
     pub received: Lsn,
     /// Standby: the position up to which WAL was replayed.
@@ -36,34 +62,15 @@ pub struct ServerStatus {
     pub receiver: Option<WalReceiverRow>,
     /// True if `restore_command` is set.
     pub restores: bool,
-    /// The timeline of the last checkpoint or restart point.
-    pub checkpoint_timeline: Timeline,
-    /// The value of `synchronous_standby_names` in this session.
-    pub standby_names: String,
-    /// Primary: true if the checkpointer is idle or pauses. It has then read the current settings.
-    /// Standby: true if it has replayed all local WAL and waits for more.
-    pub quiet: bool,
-    /// The standbys and backups that stream from this server.
-    pub senders: Vec<WalSenderRow>,
-    /// The replication slots of this server.
-    pub slots: Vec<SlotRow>,
     /// PostgreSQL 17: true if a standby synchronises failover slots from its primary.
     pub syncs_slots: bool,
-    /// The system identifier.
-    pub system_id: SystemId,
-    /// `server_version_num`.
-    pub version: u32,
-    /// True if the server was started so that clients are kept out.
-    pub closed: bool,
-    /// Start time of the postmaster, in seconds since 1970.
-    pub postmaster_start: f64,
 }
 
 impl ServerStatus {
     /// Returns the WAL position of this server. Primary: written. Standby: received or replayed,
     /// whichever is higher.
     pub fn position(&self) -> Lsn {
-        if self.in_recovery { self.received.max(self.replayed) } else { self.write }
+        if self.in_recovery { self.standby.received.max(self.standby.replayed) } else { self.write }
     }
 }
 
@@ -232,12 +239,15 @@ impl PostgresSession {
             timeline: if in_recovery { received.unwrap_or_default().max(replayed) } else { written },
             write: lsn("write")?,
             flush: lsn("flush")?,
-            received: lsn("received")?,
-            replayed: lsn("replayed")?,
-            replayed_at: row.try_get("replayed_at").map_err(|_| QueryError::Answer("replayed_at"))?,
-            replay_paused: flag("replay_paused")?,
-            receiver,
-            restores: flag("restores")?,
+            standby: StandbyStatus {
+                received: lsn("received")?,
+                replayed: lsn("replayed")?,
+                replayed_at: row.try_get("replayed_at").map_err(|_| QueryError::Answer("replayed_at"))?,
+                replay_paused: flag("replay_paused")?,
+                receiver,
+                restores: flag("restores")?,
+                syncs_slots: flag("syncs_slots")?,
+            },
             standby_names: row
                 .try_get("standby_names")
                 .map_err(|_| QueryError::Answer("synchronous_standby_names"))?,
@@ -245,7 +255,6 @@ impl PostgresSession {
             checkpoint_timeline,
             senders: read(json("senders")?, "senders")?.unwrap_or_default(),
             slots: read(json("slots")?, "slots")?.unwrap_or_default(),
-            syncs_slots: flag("syncs_slots")?,
             system_id: self.system_id(),
             version: self.version(),
             closed: self.hba_file().is_some_and(super::hba_lockout::is),

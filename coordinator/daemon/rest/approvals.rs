@@ -295,7 +295,8 @@ impl CommandRunner {
         if let Err(error) = written {
             tracing::error!("the audit log lacks a request or an approval: {error}");
         }
-        let known = self.seen.borrow().view.as_ref().and_then(|view| view.audits.get(&me).cloned());
+        let known =
+            self.seen.borrow().view.as_ref().and_then(|view| view.protection.audits.get(&me).cloned());
         jobs::record_in_store(&me, &paths, &self.dcs, known.as_deref()).await;
     }
 }

@@ -152,7 +152,7 @@ impl CommandRunner {
         }
         while let Some(answer) = asked.join_next().await {
             let Ok(Some(peer)) = answer else { continue };
-            if peer.low_settings && action == SWITCHOVER {
+            if peer.limits.low_settings && action == SWITCHOVER {
                 why = LOW_SETTINGS;
             } else if can_run(&peer) && may_lead(&peer) {
                 return Ok(());
@@ -287,12 +287,14 @@ fn in_sync(view: &ClusterView, name: &str) -> bool {
 
 /// Returns true if the server runs, or will recover a restored backup when it becomes leader.
 fn can_run(peer: &PeerAnswer) -> bool {
-    peer.position.is_some() || peer.restored_backup
+    peer.position.is_some() || peer.limits.restored_backup
 }
 
 /// Returns true unless the member's tags, watchdog or settings keep it from becoming leader.
 fn may_lead(peer: &PeerAnswer) -> bool {
-    !coordinator::forbids_leading(&peer.tags) && !peer.watchdog_failed && peer.withheld.is_none()
+    !coordinator::forbids_leading(&peer.tags)
+        && !peer.limits.watchdog_failed
+        && peer.limits.withheld.is_none()
 }
 
 /// Finds the result of a request in a view.
@@ -336,6 +338,7 @@ impl<'a> HandoverWatch<'a> {
 
 #[cfg(test)]
 mod tests {
+    use api::peer::PeerLimits;
     use std::collections::BTreeMap;
 
     use dcs::{Epoch, Leader, SyncState, Versioned};
@@ -406,7 +409,7 @@ mod tests {
     fn tags_and_watchdog_keep_a_member_from_leading() {
         let peer = |tags: Value, watchdog_failed: bool| PeerAnswer {
             tags: tags.as_object().unwrap().clone().into_iter().collect(),
-            watchdog_failed,
+            limits: PeerLimits { watchdog_failed, ..PeerLimits::default() },
             ..PeerAnswer::default()
         };
         assert!(may_lead(&peer(json!({"failover_priority": 1}), false)));
@@ -416,7 +419,10 @@ mod tests {
         assert!(!may_lead(&peer(json!({"nofailover": true}), false)));
         assert!(!may_lead(&peer(json!({}), true)));
         let withheld = Some("matriarch-fencer is missing".to_owned());
-        assert!(!may_lead(&PeerAnswer { withheld, ..PeerAnswer::default() }));
+        assert!(!may_lead(&PeerAnswer {
+            limits: PeerLimits { withheld, ..PeerLimits::default() },
+            ..PeerAnswer::default()
+        }));
     }
 
     fn verdict(before: &ClusterView, after: &ClusterView, candidate: Option<&str>) -> Option<String> {

@@ -40,7 +40,7 @@ impl SecretTask {
         loop {
             let view = self.seen.borrow_and_update().view.clone();
             if let Some(view) = view {
-                match &view.secret {
+                match &view.protection.secret {
                     Some(secret) if known.as_ref() != Some(secret) => {
                         if known.is_some() {
                             tracing::info!(

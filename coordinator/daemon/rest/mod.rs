@@ -256,15 +256,16 @@ impl CommandRunner {
             _ => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
-        if wish.is_older_than(status.server.as_ref().and_then(|server| server.timeline)) {
+        if wish.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
             return CommandReply::text(409, PromiseRefusal::Old.to_string());
         }
         let leads = || {
             // At the hard deadline its processes are killed.
             self.lease.borrow().held.is_some_and(|held| Moment::now() < held.hard)
-                || (status.state == PostgresState::Running && status.role == PostgresRole::Primary)
+                || (status.postgres.state == PostgresState::Running
+                    && status.postgres.role == PostgresRole::Primary)
         };
-        match self.promises.give(&wish, &view, status.ttl, leads).await {
+        match self.promises.give(&wish, &view, status.settings.ttl, leads).await {
             Ok(promise) => {
                 if !wish.is_for_vote() {
                     self.promises.told(body);
@@ -280,7 +281,7 @@ impl CommandRunner {
 }
 
 fn position(status: &NodeStatus) -> Option<Lsn> {
-    match &status.server.as_ref()?.position {
+    match &status.postgres.server.as_ref()?.position {
         WalPosition::Primary(lsn) => Some(*lsn),
         WalPosition::Standby { received, replayed, .. } => (*received).max(*replayed),
     }

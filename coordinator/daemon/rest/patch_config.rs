@@ -131,7 +131,7 @@ fn own_login(node: &NodeConfig, settings: &Settings, conf: &Conf, alone: bool) -
     if conf.hba.is_empty() {
         return None;
     }
-    let (target, replication) = (settings.local(), &node.postgresql.replication.username);
+    let (target, replication) = (settings.local(), &node.postgresql.roles.replication.username);
     let role = match target.login.user.as_str() {
         "" => return None,
         role => role,

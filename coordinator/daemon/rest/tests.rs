@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::client::{ClientSettings, RestClient};
 use api::command::{CommandReply, HandoverRequest, PendingCommand, ReplyBody, RestCommand};
 use api::server::{RestServer, ServerInputs, ServerSettings};
-use api::status::{NodeStatus, PostgresRole};
+use api::status::{NodeStatus, PostgresRole, PostgresStatus};
 use config::NodeName;
 use dcs::{ClusterKeys, Dcs, FaultQueue, MemoryStore, RequestFault, RequestKind, WatchedView};
 use serde_json::{Value, json};
@@ -187,8 +187,11 @@ fn standby() -> NodeStatus {
         senders: Vec::new(),
     };
     NodeStatus {
-        role: PostgresRole::Replica,
-        server: Some(server),
+        postgres: PostgresStatus {
+            role: PostgresRole::Replica,
+            server: Some(server),
+            ..NodeStatus::unknown("batman".to_owned(), NodeName::new("b").unwrap()).postgres
+        },
         ..NodeStatus::unknown("batman".to_owned(), NodeName::new("b").unwrap())
     }
 }
@@ -238,7 +241,7 @@ async fn without_candidates_nothing_is_requested() {
     let fixture = RunnerFixture::open(&json!({}));
     let refused = "switchover is not possible: no good candidates have been found";
     let mut status = standby();
-    status.tags.published.insert("nofailover".to_owned(), json!(true));
+    status.settings.tags.published.insert("nofailover".to_owned(), json!(true));
     fixture.member.send_replace(Arc::new(status));
     let reply = fixture.reply(switchover(Some("a"), Some("b"), None)).await;
     assert_eq!(reply, (412, refused.to_owned()));
@@ -371,8 +374,14 @@ async fn failsafe_asks_the_role() {
     fixture.lease.send_modify(|lease| lease.held = Some(held));
     assert_eq!(fixture.reply(asked.clone()).await, (500, "Running as a leader".to_owned()));
     fixture.lease.send_modify(|lease| lease.held = None);
-    let leads =
-        NodeStatus { role: PostgresRole::Primary, state: api::status::PostgresState::Running, ..standby() };
+    let leads = NodeStatus {
+        postgres: PostgresStatus {
+            role: PostgresRole::Primary,
+            state: api::status::PostgresState::Running,
+            ..standby().postgres
+        },
+        ..standby()
+    };
     fixture.member.send_replace(Arc::new(leads));
     assert_eq!(fixture.reply(asked.clone()).await, (500, "Running as a leader".to_owned()));
     fixture.put("config", "{}");

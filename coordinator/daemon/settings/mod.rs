@@ -127,12 +127,17 @@ impl Settings {
             tags: self.node.tags.clone(),
             withheld: config::withheld(&self.cluster),
             bootstrap: if may_bootstrap { BootstrapPermission::Initdb } else { BootstrapPermission::Never },
-            restores: self.postgres.create_replica_methods.iter().any(config::ReplicaMethod::needs_no_leader),
+            restores: self
+                .postgres
+                .cloning
+                .create_replica_methods
+                .iter()
+                .any(config::ReplicaMethod::needs_no_leader),
             repair: AllowedRepairs {
-                rewind: self.postgres.use_pg_rewind
+                rewind: self.postgres.repair.use_pg_rewind
                     && self.postgres.matriarch.rewind != config::RewindPolicy::Never,
-                after_failed_rewind: self.postgres.remove_data_directory_on_rewind_failure,
-                when_diverged: self.postgres.remove_data_directory_on_diverged_timelines,
+                after_failed_rewind: self.postgres.repair.remove_data_directory_on_rewind_failure,
+                when_diverged: self.postgres.repair.remove_data_directory_on_diverged_timelines,
             },
         }
     }
@@ -144,7 +149,7 @@ impl Settings {
             host: self.server.host.clone(),
             port: self.server.port,
             database: postgresql.database.clone(),
-            login: login(&postgresql.superuser),
+            login: login(&postgresql.roles.superuser),
         }
     }
 
@@ -152,15 +157,15 @@ impl Settings {
     pub fn kept(&self) -> AllowedRoles {
         let postgresql = &self.node.postgresql;
         AllowedRoles {
-            superuser: postgresql.superuser.username.clone(),
-            rewind: postgresql.rewind.as_ref().map(|rewind| rewind.username.clone()),
+            superuser: postgresql.roles.superuser.username.clone(),
+            rewind: postgresql.roles.rewind.as_ref().map(|rewind| rewind.username.clone()),
         }
     }
 
     /// Another member's server, with the rewind role or the superuser.
     pub fn remote(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let credentials = postgresql.rewind.as_ref().unwrap_or(&postgresql.superuser);
+        let credentials = postgresql.roles.rewind.as_ref().unwrap_or(&postgresql.roles.superuser);
         ConnectTarget {
             host: host.to_owned(),
             port,
@@ -172,7 +177,7 @@ impl Settings {
     /// Another member's server, with the replication role.
     pub fn source(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let login = login(&postgresql.replication);
+        let login = login(&postgresql.roles.replication);
         ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
     }
 
@@ -214,7 +219,13 @@ impl Settings {
         Conf {
             parameters: self.parameters(role),
             kept: self.standby_names().map(|names| (STANDBY_NAMES.to_owned(), names)).into_iter().collect(),
-            custom_conf: self.node.postgresql.custom_conf.as_ref().map(|path| path.display().to_string()),
+            custom_conf: self
+                .node
+                .postgresql
+                .conf
+                .custom_conf
+                .as_ref()
+                .map(|path| path.display().to_string()),
             hba: lines(&overlay.pg_hba, &self.postgres.pg_hba, "hba_file"),
             ident: lines(&overlay.pg_ident, &self.postgres.pg_ident, "ident_file"),
             recovery: None,
@@ -255,11 +266,11 @@ impl Settings {
             (info, upstream.slot.as_deref())
         });
         let followed = source.as_ref().map(|(conninfo, slot)| (conninfo, *slot));
-        let mut recovery = self.postgres.recovery_conf.clone();
+        let mut recovery = self.postgres.recovery.standby.clone();
         // All members use the archive of the other cluster (P271). Only the leader uses its other
         // recovery settings, such as the delay and the cleanup command.
         let leads = upstream.is_some_and(|upstream| upstream.member.is_none());
-        let theirs = self.postgres.standby_recovery.clone();
+        let theirs = self.postgres.recovery.standby_leader.clone();
         recovery.extend(theirs.into_iter().filter(|(name, _)| leads || name == "restore_command"));
         conf.recovery = Some(conf::recovery(followed, &recovery, self.version));
         (conf, raised)
@@ -278,12 +289,12 @@ pub fn role_of_standby(upstream: Option<&Upstream>) -> SettingsRole {
 pub fn paths(node: &NodeConfig) -> Paths {
     let postgresql = &node.postgresql;
     let mut paths = Paths::new(&postgresql.data_dir);
-    paths.bin_dir = postgresql.bin_dir.clone();
-    paths.bin_names = postgresql.bin_name.clone();
-    if postgresql.config_dir != postgresql.data_dir {
-        paths.config_dir = Some(postgresql.config_dir.clone());
+    paths.bin_dir = postgresql.programs.bin_dir.clone();
+    paths.bin_names = postgresql.programs.bin_name.clone();
+    if postgresql.conf.config_dir != postgresql.data_dir {
+        paths.config_dir = Some(postgresql.conf.config_dir.clone());
     }
-    paths.config_base_name = postgresql.config_base_name.clone();
+    paths.config_base_name = postgresql.conf.config_base_name.clone();
     paths.pgpass = postgresql.pgpass.clone();
     paths
 }

@@ -143,14 +143,14 @@ pub fn keep(before: &NodeConfig, node: &mut NodeConfig) -> Vec<String> {
         new.pgpass.clone_from(&old.pgpass);
         node.matriarch.quarantine_dir.clone_from(&before.matriarch.quarantine_dir);
         node.matriarch.recorder.dir.clone_from(&before.matriarch.recorder.dir);
-    } else if new.config_dir != old.config_dir {
+    } else if new.conf.config_dir != old.conf.config_dir {
         places.push("config_dir");
     }
-    if new.config_base_name != old.config_base_name {
+    if new.conf.config_base_name != old.conf.config_base_name {
         places.push("config_base_name");
     }
-    new.config_dir.clone_from(&old.config_dir);
-    new.config_base_name.clone_from(&old.config_base_name);
+    new.conf.config_dir.clone_from(&old.conf.config_dir);
+    new.conf.config_base_name.clone_from(&old.conf.config_base_name);
     refused.extend(places.into_iter().map(|key| {
         format!(
             "postgresql.{key} cannot change while the daemon runs: the old one stays in force until the daemon is restarted"

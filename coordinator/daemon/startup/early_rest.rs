@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::command::PendingCommand;
 use api::recording::RecentDecisions;
 use api::server::{RestServer, ServerInputs, ServerSettings};
-use api::status::{NodeStatus, PostgresRole, PostgresState};
+use api::status::{NodeStatus, PostgresRole, PostgresState, StoreStatus};
 use api::wall_clock;
 use coordinator::Reason;
 use dcs::{Moment, WatchedView};
@@ -45,7 +45,10 @@ impl EarlyRest {
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let (to_node, inbox) = mpsc::channel(8);
         let rest = Self {
-            status: watch::Sender::new(Arc::new(NodeStatus { waits_for_store: true, ..unknown })),
+            status: watch::Sender::new(Arc::new(NodeStatus {
+                store: StoreStatus { never_answered: true, ..unknown.store },
+                ..unknown
+            })),
             settings: ServerSettings::from(&node.restapi),
             node: to_node,
             paths: paths.clone(),
@@ -108,12 +111,14 @@ impl EarlyRest {
             let now = Moment::now();
             self.status.send_modify(|status| {
                 let status = Arc::make_mut(status);
-                (status.looked, status.last_cycle) = (now, now);
+                (status.postgres.checked_at, status.last_cycle) = (now, now);
                 status.retrying = self.retries.told(now);
                 if let Ok((runs, has_data)) = found {
                     // Without a session, the role of a running server is not known.
-                    status.state = if runs { PostgresState::Unknown } else { PostgresState::Stopped };
-                    status.role = if has_data { PostgresRole::Replica } else { PostgresRole::Uninitialized };
+                    status.postgres.state =
+                        if runs { PostgresState::Unknown } else { PostgresState::Stopped };
+                    status.postgres.role =
+                        if has_data { PostgresRole::Replica } else { PostgresRole::Uninitialized };
                 }
             });
             tokio::time::sleep(PACE).await;

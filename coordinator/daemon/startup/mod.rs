@@ -16,7 +16,7 @@ use api::client::{CallError, RestClient};
 use api::command::PendingCommand;
 use api::recording::{FORMAT, RecentDecisions, RecordingHeader};
 use api::server::{RestServer, ServerInputs};
-use api::status::NodeStatus;
+use api::status::{NodeStatus, StoreStatus};
 use config::{ClusterConfig, LoadedConfig, NodeConfig};
 use dcs::{ClusterKeys, ClusterView, Dcs, Timeline, WatchedView};
 use fencing::test_faults;
@@ -247,7 +247,7 @@ fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, R
 /// Promises and votes of an earlier run of the daemon.
 fn promises(settings: &Settings, view: &ClusterView) -> Arc<Promises> {
     let me = &settings.node.name;
-    let asked = view.failsafe.as_ref().is_some_and(|record| record.contains_key(me));
+    let asked = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(me));
     Arc::new(Promises::load(&settings.paths, me, settings.cluster.ttl, asked))
 }
 
@@ -304,7 +304,7 @@ impl RestParts<'_> {
         let Self { node, dcs, seen, client, recollection, promises, lease, rest_port, paths, known_timeline } =
             self;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
-        let unknown = NodeStatus { known_timeline, ..unknown };
+        let unknown = NodeStatus { store: StoreStatus { known_timeline, ..unknown.store }, ..unknown };
         let (status, status_seen) = watch::channel(Arc::new(unknown));
         let (to_desk, desk_inbox) = mpsc::channel(64);
         let (to_node, inbox) = mpsc::channel(64);

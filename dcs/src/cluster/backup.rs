@@ -307,5 +307,5 @@ impl Dcs {
 
 /// The highest timeline in the store, claimed or in the history.
 fn last_timeline(view: &ClusterView) -> Timeline {
-    view.timeline().max(view.claim)
+    view.timeline().max(view.claim.timeline)
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::json::{field, text, unwrapped, whole};
-use crate::records::Member;
+use crate::records::{Member, MemberDataDir, MemberRestart, MemberWal};
 use crate::{Lsn, Timeline};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
@@ -28,20 +28,12 @@ struct MemberJson<'a> {
     checkpoint_after_promote: Option<bool>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tags: &'a BTreeMap<String, Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pending_restart: Option<bool>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pending_restart_reason: BTreeMap<&'a str, PendingChangeJson<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    xlog_location: Option<Lsn>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replay_lsn: Option<Lsn>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    receive_lsn: Option<Lsn>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replication_state: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timeline: Option<Timeline>,
+    /// The fields of a pending restart.
+    #[serde(flatten)]
+    restart: PendingRestartJson<'a>,
+    /// The fields of the WAL position.
+    #[serde(flatten)]
+    wal: WalJson<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     scheduled_restart: Option<&'a Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,6 +44,30 @@ struct MemberJson<'a> {
     special_file: Option<&'a str>,
 }
 
+/// The fields of a pending restart.
+#[derive(Serialize)]
+struct PendingRestartJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending_restart: Option<bool>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pending_restart_reason: BTreeMap<&'a str, PendingChangeJson<'a>>,
+}
+
+/// The fields of the WAL position.
+#[derive(Serialize)]
+struct WalJson<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    xlog_location: Option<Lsn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replay_lsn: Option<Lsn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    receive_lsn: Option<Lsn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication_state: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeline: Option<Timeline>,
+}
+
 #[derive(Serialize)]
 struct PendingChangeJson<'a> {
     old_value: &'a str,
@@ -60,7 +76,7 @@ struct PendingChangeJson<'a> {
 
 /// Returns the JSON of a member record, without the lease.
 pub(crate) fn member_text(member: &Member) -> String {
-    let pending = member.pending_restart_flag || !member.pending_restart.is_empty();
+    let pending = member.restart.pending || !member.restart.parameters.is_empty();
     let written = MemberJson {
         conn_url: member.conn_url.as_deref(),
         api_url: member.api_url.as_deref(),
@@ -71,21 +87,28 @@ pub(crate) fn member_text(member: &Member) -> String {
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags,
-        pending_restart: pending.then_some(true),
-        pending_restart_reason: member
-            .pending_restart
-            .iter()
-            .map(|(name, (old, new))| (name.as_str(), PendingChangeJson { old_value: old, new_value: new }))
-            .collect(),
-        xlog_location: member.xlog_location,
-        replay_lsn: member.replay_lsn,
-        receive_lsn: member.receive_lsn,
-        replication_state: member.replication_state.as_deref(),
-        timeline: member.timeline,
-        scheduled_restart: member.scheduled_restart.as_ref(),
+        restart: PendingRestartJson {
+            pending_restart: pending.then_some(true),
+            pending_restart_reason: member
+                .restart
+                .parameters
+                .iter()
+                .map(|(name, (old, new))| {
+                    (name.as_str(), PendingChangeJson { old_value: old, new_value: new })
+                })
+                .collect(),
+        },
+        wal: WalJson {
+            xlog_location: member.wal.xlog_location,
+            replay_lsn: member.wal.replay_lsn,
+            receive_lsn: member.wal.receive_lsn,
+            replication_state: member.wal.replication_state.as_deref(),
+            timeline: member.wal.timeline,
+        },
+        scheduled_restart: member.restart.scheduled.as_ref(),
         pause: member.pause.then_some(true),
-        old_data: Some(member.old_data).filter(|bytes| *bytes > 0),
-        special_file: member.special_file.as_deref(),
+        old_data: Some(member.data_dir.old_data).filter(|bytes| *bytes > 0),
+        special_file: member.data_dir.special_file.as_deref(),
     };
     super::write::compact(&written)
 }
@@ -114,20 +137,26 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
             Some(Value::Object(tags)) => tags.iter().map(|(name, tag)| (name.clone(), tag.clone())).collect(),
             _ => BTreeMap::new(),
         },
-        xlog_location: lsn("xlog_location"),
-        receive_lsn: lsn("receive_lsn"),
-        replay_lsn: lsn("replay_lsn"),
-        replication_state: field(&record, "replication_state").and_then(text),
-        timeline: field(&record, "timeline")
-            .and_then(whole)
-            .and_then(|number| u32::try_from(number).ok())
-            .map(Timeline),
-        pending_restart: field(&record, "pending_restart_reason").map(changes).unwrap_or_default(),
-        pending_restart_flag: truth("pending_restart"),
-        scheduled_restart: field(&record, "scheduled_restart").cloned(),
+        wal: MemberWal {
+            xlog_location: lsn("xlog_location"),
+            receive_lsn: lsn("receive_lsn"),
+            replay_lsn: lsn("replay_lsn"),
+            replication_state: field(&record, "replication_state").and_then(text),
+            timeline: field(&record, "timeline")
+                .and_then(whole)
+                .and_then(|number| u32::try_from(number).ok())
+                .map(Timeline),
+        },
+        restart: MemberRestart {
+            parameters: field(&record, "pending_restart_reason").map(changes).unwrap_or_default(),
+            pending: truth("pending_restart"),
+            scheduled: field(&record, "scheduled_restart").cloned(),
+        },
         pause: truth("pause"),
-        old_data: field(&record, "old_data").and_then(whole).unwrap_or_default(),
-        special_file: field(&record, "special_file").and_then(text),
+        data_dir: MemberDataDir {
+            old_data: field(&record, "old_data").and_then(whole).unwrap_or_default(),
+            special_file: field(&record, "special_file").and_then(text),
+        },
         lease,
     }
 }
@@ -204,7 +233,7 @@ mod tests {
         // P010, P017: captured from Patroni 4.1.
         let captured = r#"{"conn_url":"postgres://127.0.0.1:30542/postgres","api_url":"http://127.0.0.1:30082/patroni","state":"running","role":"replica","version":"4.1.5","tags":{"datacenter":"dc1"},"xlog_location":50331648,"replay_lsn":50331648,"receive_lsn":50331648,"replication_state":"streaming","timeline":1}"#;
         let read = member(captured, 7);
-        assert_eq!(read.receive_lsn, Some(Lsn(50_331_648)));
+        assert_eq!(read.wal.receive_lsn, Some(Lsn(50_331_648)));
         assert_eq!(read.lease, 7);
         assert_eq!(member_text(&read), captured);
     }
@@ -214,8 +243,8 @@ mod tests {
         // P012–P016
         let captured = r#"{"conn_url":"c","api_url":"a","state":"running","role":"promoted","version":"4.1.5","proxy_url":"p","checkpoint_after_promote":false,"pending_restart":true,"pending_restart_reason":{"max_connections":{"old_value":"50","new_value":"60"}},"timeline":2,"scheduled_restart":{"schedule":"2026-11-20T09:04:00+00:00"},"pause":true}"#;
         let read = member(captured, 0);
-        assert!(read.checkpoint_pending && read.pause && read.pending_restart_flag);
-        assert_eq!(read.pending_restart.get("max_connections"), Some(&("50".to_owned(), "60".to_owned())));
+        assert!(read.checkpoint_pending && read.pause && read.restart.pending);
+        assert_eq!(read.restart.parameters.get("max_connections"), Some(&("50".to_owned(), "60".to_owned())));
         assert_eq!(member_text(&read), captured);
     }
 

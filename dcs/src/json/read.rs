@@ -40,13 +40,15 @@ pub(crate) fn view<'a>(
             ) => {}
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
-            Some(RecordKey::Claim) => (view.claim, view.claimed) = (claim(value), Revision(record.modified)),
-            Some(RecordKey::Unprotected) => view.unprotected = Some(value.to_owned()),
+            Some(RecordKey::Claim) => {
+                (view.claim.timeline, view.claim.revision) = (claim(value), Revision(record.modified))
+            }
+            Some(RecordKey::Unprotected) => view.protection.unprotected = Some(value.to_owned()),
             Some(RecordKey::Secret) => {
-                view.secret = Some(Secret::new(value.to_owned())).filter(|_| !value.is_empty());
+                view.protection.secret = Some(Secret::new(value.to_owned())).filter(|_| !value.is_empty());
             }
             Some(RecordKey::Audit(name)) => {
-                view.audits.insert(name, value.to_owned());
+                view.protection.audits.insert(name, value.to_owned());
             }
             Some(RecordKey::Leader) => view.leader = Some(leader(record)),
             Some(RecordKey::Member(name)) => {
@@ -64,9 +66,12 @@ pub(crate) fn view<'a>(
                 view.failover = failover(value).map(|asked| versioned(asked, record))
             }
             Some(RecordKey::Sync) => view.sync = Some(versioned(sync(value), record)),
-            Some(RecordKey::Voters) => (view.voters, voters_at) = (voters(value), Revision(record.modified)),
+            Some(RecordKey::Voters) => {
+                (view.failsafe.voters, voters_at) = (voters(value), Revision(record.modified))
+            }
             Some(RecordKey::Failsafe) => {
-                (view.failsafe, view.failsafe_at) = (failsafe(value), Revision(record.modified));
+                (view.failsafe.members, view.failsafe.revision) =
+                    (failsafe(value), Revision(record.modified));
             }
         }
     }
@@ -74,8 +79,8 @@ pub(crate) fn view<'a>(
         view.status = legacy;
     }
     // Patroni has written `failsafe` since, and follows its own rule.
-    if voters_at != view.failsafe_at {
-        view.voters.clear();
+    if voters_at != view.failsafe.revision {
+        view.failsafe.voters.clear();
     }
     view
 }
@@ -241,7 +246,7 @@ mod tests {
         let text = r#"{"leader":"node2","quorum":0,"sync_standby":null}"#;
         assert_eq!(sync_text(&one(&RecordKey::Sync, text).sync.unwrap().value), text);
         let text = r#"{"node1":"http://127.0.0.1:30081/patroni","node2":"http://127.0.0.1:30082/patroni"}"#;
-        assert_eq!(failsafe_text(&one(&RecordKey::Failsafe, text).failsafe.unwrap()), text);
+        assert_eq!(failsafe_text(&one(&RecordKey::Failsafe, text).failsafe.members.unwrap()), text);
         let text = r#"{"leader":"node1","member":"node2","scheduled_at":"2026-11-20T09:04:00+00:00"}"#;
         assert_eq!(failover_text(Some(&one(&RecordKey::Failover, text).failover.unwrap().value)), text);
     }
@@ -258,7 +263,8 @@ mod tests {
             lease: 0,
         };
         let voters = record(&RecordKey::Voters, r#"["n1","n2"]"#, 5);
-        let seen = |at| view(&keys, [&voters, &record(&RecordKey::Failsafe, "{}", at)], Revision(8)).voters;
+        let seen =
+            |at| view(&keys, [&voters, &record(&RecordKey::Failsafe, "{}", at)], Revision(8)).failsafe.voters;
         assert_eq!(seen(5), ["n1", "n2"].map(|name| NodeName::new(name).unwrap()).into());
         assert_eq!(seen(6), BTreeSet::new());
     }

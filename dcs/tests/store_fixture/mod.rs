@@ -164,7 +164,7 @@ pub fn name(text: &str) -> NodeName {
 }
 
 pub async fn won(dcs: &Dcs, me: &NodeName, session: &StoreSession) -> Leadership {
-    let after = Box::pin(dcs.load()).await.unwrap().claimed;
+    let after = Box::pin(dcs.load()).await.unwrap().claim.revision;
     match dcs.acquire(me, session, TimelineClaim { after, ..TimelineClaim::default() }).await.unwrap() {
         AcquireResult::Won(leadership, _) => leadership,
         AcquireResult::HeldBy(other) => panic!("{other} holds the lead"),

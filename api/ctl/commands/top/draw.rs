@@ -272,7 +272,7 @@ fn lag(member: &ListedMember) -> String {
     if member.leads() {
         return String::new();
     }
-    let known = [&member.replay, &member.position, &member.receive];
+    let known = [&member.wal.replay, &member.wal.position, &member.wal.receive];
     let known = known.into_iter().flatten().find_map(|LsnAndLag(place)| place.as_ref());
     known.map_or_else(|| "unknown".to_owned(), |(_, bytes)| size(*bytes))
 }

@@ -262,7 +262,7 @@ impl TopState {
             }
             let told = self.picture.answers.get(name).and_then(|said| said.get("retrying"));
             list.extend(retrying::read(told).iter().map(|one| format!("{name} {}", retrying::line(one))));
-            if member.pending_restart {
+            if member.restart.pending {
                 list.push(format!("{name} must be restarted to use its new settings"));
             }
         }

@@ -15,7 +15,7 @@ use config::NodeName;
 use coordinator::{
     FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, forbids_leading,
 };
-use dcs::{ClusterView, Epoch, Lsn, Moment, Revision, StoreError, authority};
+use dcs::{ClusterView, Epoch, FailsafeRecords, Lsn, Moment, Revision, StoreError, authority};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
@@ -174,7 +174,7 @@ impl Node {
 /// The URL for a question to this member, if its address is known.
 fn address(view: &ClusterView, name: &NodeName) -> Option<String> {
     let published = view.members.get(name).and_then(|member| member.api_url.as_ref());
-    let listed = view.failsafe.as_ref().and_then(|record| record.get(name));
+    let listed = view.failsafe.members.as_ref().and_then(|record| record.get(name));
     published.or(listed).map(|url| failsafe_url(url))
 }
 
@@ -275,27 +275,30 @@ impl Node {
         let voters = voters(on, &node.name, &view);
         // A write with an unknown result may still succeed until the epoch ends or the record
         // changes.
-        if record.last.is_none_or(|(epoch, over)| epoch != held.epoch || view.failsafe_at > over) {
+        if record.last.is_none_or(|(epoch, over)| epoch != held.epoch || view.failsafe.revision > over) {
             record.unconfirmed.clear();
         }
-        let same = view.failsafe.as_ref() == Some(&wanted) && view.voters == voters;
-        let done = same || (!on && view.failsafe_at.0 == 0);
+        let same = view.failsafe.members.as_ref() == Some(&wanted) && view.failsafe.voters == voters;
+        let done = same || (!on && view.failsafe.revision.0 == 0);
         if done {
             record.failed = None;
         }
         if done || now < record.again {
             return;
         }
-        let written = ClusterView { failsafe: Some(wanted), voters, ..ClusterView::default() };
+        let written = ClusterView {
+            failsafe: FailsafeRecords { members: Some(wanted), voters, ..FailsafeRecords::default() },
+            ..ClusterView::default()
+        };
         record
             .unconfirmed
             .extend(FailsafeVoters::of(&written).filter(|voters| !record.unconfirmed.contains(voters)));
         let dcs = self.store.dcs.clone();
-        let (epoch, guard) = (held.epoch, view.failsafe_at);
+        let (epoch, guard) = (held.epoch, view.failsafe.revision);
         record.last = Some((epoch, guard));
         record.writing.spawn(async move {
-            let members = written.failsafe.unwrap_or_default();
-            dcs.write_failsafe(&members, &written.voters, epoch, guard).await
+            let members = written.failsafe.members.unwrap_or_default();
+            dcs.write_failsafe(&members, &written.failsafe.voters, epoch, guard).await
         });
     }
 }

@@ -352,7 +352,7 @@ fn vote(
     now: Moment,
 ) -> Result<(Vote, Option<String>), PromiseRefusal> {
     let (over, number, span) = wish.terms.ok_or(PromiseRefusal::Unknown)?;
-    if !view.members.contains_key(&wish.leader) && !view.voters.contains(&wish.leader) {
+    if !view.members.contains_key(&wish.leader) && !view.failsafe.voters.contains(&wish.leader) {
         return Err(PromiseRefusal::Unknown);
     }
     if over < view.epoch() {
@@ -380,7 +380,7 @@ fn judge(
     now: Moment,
 ) -> Result<(Option<StoredPromise>, Option<String>), PromiseRefusal> {
     let kept = state.promise.as_ref();
-    let listed = view.failsafe.as_ref().is_some_and(|record| record.contains_key(&wish.leader));
+    let listed = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(&wish.leader));
     let led = view.leader.as_ref().filter(|leader| leader.name == wish.leader);
     let known = listed || led.is_some();
     // A new promise never shortens an earlier one.
@@ -429,6 +429,7 @@ fn judge(
 
 #[cfg(test)]
 mod tests {
+    use dcs::FailsafeRecords;
     use dcs::{Leader, Member, Revision};
     use serde_json::json;
 
@@ -451,7 +452,7 @@ mod tests {
         let leader = Leader { name: name("n1"), epoch: Epoch(7), revision: Revision(7), lease: 1 };
         let ours = Member { matriarch: Some("1".into()), ..Member::default() };
         ClusterView {
-            failsafe: Some(record.into()),
+            failsafe: FailsafeRecords { members: Some(record.into()), ..FailsafeRecords::default() },
             leader: Some(leader),
             members: [(name("n1"), ours)].into(),
             ..ClusterView::default()
@@ -546,7 +547,7 @@ mod tests {
     async fn a_member_does_not_promise_and_vote_at_the_same_time() {
         let dir = tempfile::tempdir().unwrap();
         let mut view = view();
-        view.voters = ["n1", "n2", "n3"].map(name).into();
+        view.failsafe.voters = ["n1", "n2", "n3"].map(name).into();
         let ask = async |dir: &std::path::Path, wish: PromiseRequest| {
             open(dir).give(&wish, &view, TTL, || false).await
         };

@@ -10,7 +10,7 @@ use config::{NodeName, PermanentSlot, SynchronousMode, VersionFeature};
 use coordinator::slots::inherit_logical_slots;
 use coordinator::tags::{is_true, slot_name};
 use coordinator::{DataDirState, Memory, Task};
-use dcs::{ClusterView, Lsn, Member, Moment, StatusRecord};
+use dcs::{ClusterView, Lsn, Member, MemberWal, Moment, StatusRecord};
 use serde_json::Value;
 
 use crate::node::Node;
@@ -26,14 +26,15 @@ pub fn leader_status(
     now: Moment,
     cluster: &config::ClusterConfig,
 ) -> StatusRecord {
-    let (keep, members_seen) = (cluster.member_slots_ttl, &memory.slots.members_last_seen);
+    let (keep, members_seen) = (cluster.slots.member_ttl, &memory.slots.members_last_seen);
     let usable = look.slots.iter().filter(|slot| !slot.temporary && is_usable(slot, cluster));
     let slots: BTreeMap<String, Lsn> = usable
         .clone()
         .filter_map(|slot| Some((slot.name.clone(), Lsn(slot.confirmed.or(slot.restart)?))))
         .collect();
     let failover_slots = usable.filter(|slot| slot.failover).map(|slot| slot.name.clone()).collect();
-    let is_logical = |name: &str| matches!(cluster.slots.get(name), Some(PermanentSlot::Logical { .. }));
+    let is_logical =
+        |name: &str| matches!(cluster.slots.permanent.get(name), Some(PermanentSlot::Logical { .. }));
     let lost = look.slots.iter().filter(|slot| is_logical(&slot.name) && !is_usable(slot, cluster));
     let lost_slots = lost.map(|slot| slot.name.clone()).collect();
     let optime = Some(look.position());
@@ -47,7 +48,7 @@ pub fn leader_status(
     status.slots.insert(mine.clone(), look.position());
     if keep.is_zero() {
         // Member slots are dropped with the members, so publish only permanent slots.
-        status.slots.retain(|name, _| cluster.slots.contains_key(name));
+        status.slots.retain(|name, _| cluster.slots.permanent.contains_key(name));
         return status;
     }
     let streams = |member: &&Member| !is_true(member.tags.get("nostream"));
@@ -63,13 +64,13 @@ pub fn leader_status(
         )
         .collect();
     retain.insert(mine);
-    retain.retain(|name| !cluster.slots.contains_key(name));
+    retain.retain(|name| !cluster.slots.permanent.contains_key(name));
     StatusRecord { retain_slots: retain, ..status }
 }
 
 /// Returns true if the slot has all its WAL and matches the settings.
 fn is_usable(slot: &SlotRow, cluster: &config::ClusterConfig) -> bool {
-    let meant = match cluster.slots.get(&slot.name) {
+    let meant = match cluster.slots.permanent.get(&slot.name) {
         None => true,
         Some(PermanentSlot::Physical { .. }) => slot.kind == "physical",
         Some(PermanentSlot::Logical { database, plugin }) => {
@@ -82,7 +83,7 @@ fn is_usable(slot: &SlotRow, cluster: &config::ClusterConfig) -> bool {
 /// Logical slots whose consumers could continue if this server became leader. `None` if Postgres 17
 /// should synchronise slots on this standby but is not configured for it.
 pub fn logical_slots(look: &ServerStatus) -> Option<Vec<String>> {
-    if look.in_recovery && VersionFeature::SyncsSlots.of(look.version) && !look.syncs_slots {
+    if look.in_recovery && VersionFeature::SyncsSlots.of(look.version) && !look.standby.syncs_slots {
         return None;
     }
     let usable = look.slots.iter().filter(|slot| slot.kind == "logical" && !slot.temporary);
@@ -92,7 +93,10 @@ pub fn logical_slots(look: &ServerStatus) -> Option<Vec<String>> {
 
 /// The member record without positions. Any other change is written at once.
 fn without_positions(record: &Member) -> Member {
-    Member { xlog_location: None, receive_lsn: None, replay_lsn: None, ..record.clone() }
+    Member {
+        wal: MemberWal { xlog_location: None, receive_lsn: None, replay_lsn: None, ..record.clone().wal },
+        ..record.clone()
+    }
 }
 
 /// Decides which position changes are written to the store. Postgres writes a little WAL even when
@@ -115,7 +119,8 @@ impl PositionFilter {
 
     /// Returns true if the member record must be written again.
     pub fn member(self, before: &Member, now: &Member) -> bool {
-        let positions = |record: &Member| [record.xlog_location, record.receive_lsn, record.replay_lsn];
+        let positions =
+            |record: &Member| [record.wal.xlog_location, record.wal.receive_lsn, record.wal.replay_lsn];
         if before == now {
             return false;
         }
@@ -180,18 +185,18 @@ pub fn acknowledges(view: &ClusterView, me: &NodeName) -> SynchronousMode {
 
 /// Converts an observation of Postgres into the status of the server.
 pub fn server(look: &ServerStatus) -> ServerInfo {
-    let replication_state = match &look.receiver {
+    let replication_state = match &look.standby.receiver {
         Some(receiver) if look.in_recovery && receiver.status == "streaming" => Some("streaming".to_owned()),
-        _ if look.in_recovery && look.restores => Some("in archive recovery".to_owned()),
+        _ if look.in_recovery && look.standby.restores => Some("in archive recovery".to_owned()),
         _ => None,
     };
     let position = if look.in_recovery {
         WalPosition::Standby {
-            received: Some(look.received).filter(|at| at.0 > 0),
-            replayed: Some(look.replayed).filter(|at| at.0 > 0),
-            replayed_at: look.replayed_at.and_then(|at| Some((spaced(at)?, at))),
-            paused: look.replay_paused,
-            upstream: look.receiver.as_ref().and_then(|receiver| receiver.latest_end).map(Lsn),
+            received: Some(look.standby.received).filter(|at| at.0 > 0),
+            replayed: Some(look.standby.replayed).filter(|at| at.0 > 0),
+            replayed_at: look.standby.replayed_at.and_then(|at| Some((spaced(at)?, at))),
+            paused: look.standby.replay_paused,
+            upstream: look.standby.receiver.as_ref().and_then(|receiver| receiver.latest_end).map(Lsn),
         }
     } else {
         WalPosition::Primary(look.write)
@@ -288,7 +293,7 @@ impl Node {
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
         // With quorum commit, a new leader must have all WAL of each voter.
-        let by_quorum = self.config.settings.cluster.synchronous_mode == config::SynchronousMode::Quorum;
+        let by_quorum = self.config.settings.cluster.synchronous.mode == config::SynchronousMode::Quorum;
         if by_quorum && self.postgres.instance.tells_too_little() {
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
@@ -305,7 +310,10 @@ mod tests {
 
     #[test]
     fn a_small_move_of_the_log_is_not_written_but_catching_up_is() {
-        let at = |lsn| Member { xlog_location: Some(Lsn(lsn)), ..Member::default() };
+        let at = |lsn| Member {
+            wal: MemberWal { xlog_location: Some(Lsn(lsn)), ..MemberWal::default() },
+            ..Member::default()
+        };
         let worth = PositionFilter::new(false, 1 << 20, Some(Lsn(5000)));
         assert!(!worth.member(&at(5000), &at(5000)));
         assert!(!worth.member(&at(5000), &at(5096)), "a record of running transactions");

@@ -16,10 +16,8 @@ use crate::log::retries::Retries;
 #[derive(Debug, Default)]
 pub struct LastWrites {
     pub(crate) member: Option<(Member, i64, Moment)>,
-    /// The last sent member record says that this node is not paused.
-    sent_unpaused: bool,
-    /// All members could see that this node is paused, and no later record says otherwise.
-    told_pause: bool,
+    /// Whether the other members can see that this node is paused.
+    pause: PauseVisibility,
     pub(crate) status: Option<(StatusRecord, Moment)>,
     /// Writes in progress, at most one of each kind, so that a slow store does not block the loop.
     pub(crate) writing: JoinSet<(WriteKind, Result<(), StoreError>)>,
@@ -34,10 +32,26 @@ pub struct LastWrites {
     /// When the store last accepted a write, or was asked if it would.
     pub(crate) wrote: Moment,
     pub(crate) role: Option<PostgresRole>,
-    pub(crate) why_since: u64,
-    pub(crate) because: String,
+    /// The last published reason.
+    pub(crate) why: LastReason,
     /// The store was read, and this node may be a member of the cluster.
     pub(crate) admitted: bool,
+}
+
+/// Whether the other members can see that this node is paused.
+#[derive(Debug, Default)]
+struct PauseVisibility {
+    /// The last sent member record says that this node is not paused.
+    sent_unpaused: bool,
+    /// All members could see that this node is paused, and no later record says otherwise.
+    visible: bool,
+}
+
+/// The last published reason.
+#[derive(Debug, Default)]
+pub struct LastReason {
+    pub(crate) since: u64,
+    pub(crate) text: String,
 }
 
 /// The kind of a write.
@@ -67,21 +81,21 @@ impl LastWrites {
 
     /// Notes that a member record is being sent.
     pub(crate) fn sends(&mut self, record: &Member) {
-        self.told_pause &= record.pause && !self.sent_unpaused;
-        (self.member_open, self.sent_unpaused) = (true, !record.pause);
+        self.pause.visible &= record.pause && !self.pause.sent_unpaused;
+        (self.member_open, self.pause.sent_unpaused) = (true, !record.pause);
     }
 
     /// Returns true if the last sent record has the same `pause` value. Its answer may have been
     /// lost.
     pub(crate) fn agrees(&self, record: &Member) -> bool {
-        self.sent_unpaused != record.pause
+        self.pause.sent_unpaused != record.pause
     }
 
     /// Returns true if all members can see that this node is paused. `listed` is its record in the
     /// store, which is deleted when its session ends.
     pub(crate) fn pause_is_visible(&mut self, listed: Option<&Member>) -> bool {
-        self.told_pause |= !self.sent_unpaused && listed.is_some_and(|record| record.pause);
-        self.told_pause
+        self.pause.visible |= !self.pause.sent_unpaused && listed.is_some_and(|record| record.pause);
+        self.pause.visible
     }
 
     /// Notes if this node may be a member. A refused node writes no record, because other members
@@ -96,7 +110,7 @@ impl LastWrites {
             Some(Ok((WriteKind::Member(record, lease, at), done))) => {
                 self.member_open = false;
                 if self.succeeded("the member record was not written", done) {
-                    self.told_pause |= record.pause;
+                    self.pause.visible |= record.pause;
                     self.member = Some((*record, lease, at));
                 }
             }

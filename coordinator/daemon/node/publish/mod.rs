@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::status::{LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, WalPosition};
+use api::status::{
+    FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresRole, PostgresState, PostgresStatus,
+    PublishedSettings, ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
+};
 use api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use config::{NodeName, SynchronousMode};
 use coordinator::tags::slot_name;
@@ -53,7 +56,7 @@ impl Node {
     pub(crate) async fn tell(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
         let lease = self.lease.state.borrow().clone();
         let status = self.compose(&lease, obstacles);
-        self.go_on_with_smoke_test(status.writable);
+        self.go_on_with_smoke_test(status.postgres.writable);
         let paused = self.config.settings.cluster.pause && self.pause_is_published();
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
@@ -77,7 +80,8 @@ impl Node {
     pub(crate) fn publish_server_end(&self) {
         self.publisher.status.send_modify(|status| {
             let status = Arc::make_mut(status);
-            (status.server, status.writable, status.looked) = (None, false, Moment::now());
+            (status.postgres.server, status.postgres.writable, status.postgres.checked_at) =
+                (None, false, Moment::now());
         });
     }
 
@@ -108,38 +112,68 @@ impl Node {
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
         let acknowledges = acknowledges(&view, &self.config.settings.node.name);
         NodeStatus {
-            // "No answer" is also a fresh observation.
-            looked: look.as_ref().map(|(at, _)| *at).or(unseen.as_ref().map(|(at, _)| *at)).unwrap_or(now),
-            state,
-            role,
-            lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
-            writable: !is_new
-                && look.as_ref().map_or(unseen.is_some(), |(_, look)| !look.in_recovery && !look.closed),
-            server: look.as_ref().map(|(_, look)| server(look)).or(unseen.map(|(_, server)| server)),
-            system_id: match (&look, &data) {
-                (Some((_, look)), _) => Some(look.system_id),
-                (None, DataDirState::Present(control)) => Some(control.system_id),
-                _ => None,
+            postgres: PostgresStatus {
+                // "No answer" is also a fresh observation.
+                checked_at: look
+                    .as_ref()
+                    .map(|(at, _)| *at)
+                    .or(unseen.as_ref().map(|(at, _)| *at))
+                    .unwrap_or(now),
+                state,
+                role,
+                writable: !is_new
+                    && look.as_ref().map_or(unseen.is_some(), |(_, look)| !look.in_recovery && !look.closed),
+                server: look.as_ref().map(|(_, look)| server(look)).or(unseen.map(|(_, server)| server)),
+                system_id: match (&look, &data) {
+                    (Some((_, look)), _) => Some(look.system_id),
+                    (None, DataDirState::Present(control)) => Some(control.system_id),
+                    _ => None,
+                },
+                disk_full: self.postgres.instance.disk().is_full(),
+                untested: self.hooks.smoke_test.untested(),
+                foreign_senders: self.postgres.foreign_senders,
+                statistics: self.postgres.statistics.last(),
             },
-            tags: self.tags(),
-            pending_restart_flag: !self.config.pending_restart.is_empty(),
-            pending_restart: self
-                .config
-                .pending_restart
-                .iter()
-                .map(|(name, waiting)| (name.clone(), (waiting.old.clone(), waiting.new.clone())))
-                .collect(),
-            scheduled_restart: self.requests.scheduled_restart.as_ref().map(ScheduledRestart::document),
-            pause: cluster.pause,
-            standby_cluster: api::standby_cluster(&view),
-            store_seen: known.then(|| (reached, epoch_of(reached, now))),
-            sync_standby: acknowledges == SynchronousMode::On,
-            quorum_standby: acknowledges == SynchronousMode::Quorum,
-            leader_known: view.leader.is_some(),
-            optime: view.status.optime,
-            ttl: cluster.ttl,
-            loop_wait: cluster.loop_wait,
-            maximum_lag: cluster.maximum_lag_on_failover,
+            lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
+            settings: PublishedSettings {
+                tags: self.tags(),
+                pause: cluster.pause,
+                standby_cluster: api::standby_cluster(&view),
+                ttl: cluster.ttl,
+                loop_wait: cluster.loop_wait,
+                maximum_lag: cluster.failover.maximum_lag,
+            },
+            restart: RestartStatus {
+                pending: !self.config.pending_restart.is_empty(),
+                parameters: self
+                    .config
+                    .pending_restart
+                    .iter()
+                    .map(|(name, waiting)| (name.clone(), (waiting.old.clone(), waiting.new.clone())))
+                    .collect(),
+                scheduled: self.requests.scheduled_restart.as_ref().map(ScheduledRestart::document),
+            },
+            store: StoreStatus {
+                last_answer: known.then(|| (reached, epoch_of(reached, now))),
+                leader_known: view.leader.is_some(),
+                optime: view.status.optime,
+                full: self.publisher.writes.full,
+                silent_voters: self.store.connection.silent_voters(),
+                known_timeline: self.decisions.memory.store.known.timeline,
+                ..NodeStatus::unknown(
+                    self.config.settings.node.scope.clone(),
+                    self.config.settings.node.name.clone(),
+                )
+                .store
+            },
+            replication: ReplicationStatus {
+                sync_standby: acknowledges == SynchronousMode::On,
+                quorum_standby: acknowledges == SynchronousMode::Quorum,
+                copying: self.jobs.progress().to_string(),
+                copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
+                logical_slots: look.as_ref().and_then(|(_, look)| logical_slots(look)),
+                replicates_from_epoch: self.replicates_from_epoch(&view, look.as_ref()),
+            },
             last_cycle: now,
             why: self.why(obstacles, &view),
             guard: self.lease.flags.fence.guard(),
@@ -159,14 +193,6 @@ impl Node {
             logical_slots: look.as_ref().and_then(|(_, look)| logical_slots(look)),
             retrying: self.retrying(now),
             backups: self.postgres.backups.state(),
-            statistics: self.postgres.statistics.last(),
-            failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
-            watchdog_failed: self.lease.flags.fence.unwatched().is_some()
-                || self.lease.flags.fence.without_firewall().is_some(),
-            known_timeline: self.decisions.memory.store.known.timeline,
-            cut_off: self.leader_contact.cut_off,
-            silent_leader_epoch: self.silent_leader_epoch(&view),
-            replicates_from_epoch: self.replicates_from_epoch(&view, look.as_ref()),
             ..NodeStatus::unknown(
                 self.config.settings.node.scope.clone(),
                 self.config.settings.node.name.clone(),
@@ -176,9 +202,9 @@ impl Node {
 
     fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>, view: &ClusterView) -> LastDecision {
         let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
-        if because != self.publisher.writes.because {
-            self.publisher.writes.because.clone_from(&because);
-            self.publisher.writes.why_since =
+        if because != self.publisher.writes.why.text {
+            self.publisher.writes.why.text.clone_from(&because);
+            self.publisher.writes.why.since =
                 u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
         }
         let unlisted = self.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
@@ -279,7 +305,7 @@ impl Node {
     fn worth(&self, age: Duration) -> PositionFilter {
         let cluster = &self.config.settings.cluster;
         let leader = self.store.watched.borrow().view.as_ref().and_then(|view| view.status.optime);
-        PositionFilter::new(age < cluster.loop_wait, cluster.maximum_lag_on_failover, leader)
+        PositionFilter::new(age < cluster.loop_wait, cluster.failover.maximum_lag, leader)
     }
 
     /// Returns true if the view contains the record written `age` ago. It may have been deleted, or
@@ -306,32 +332,41 @@ impl Node {
                 .proxy_address
                 .as_ref()
                 .map(|proxy| format!("postgres://{proxy}/{database}")),
-            state: status.state.text().to_owned(),
-            role: status.role.text().to_owned(),
+            state: status.postgres.state.text().to_owned(),
+            role: status.postgres.role.text().to_owned(),
             version: Some(PATRONI_VERSION.to_owned()),
             matriarch: Some(MATRIARCH_VERSION.to_owned()),
-            tags: status.tags.published.clone(),
-            pending_restart: status.pending_restart.clone(),
-            pending_restart_flag: status.pending_restart_flag,
-            scheduled_restart: status.scheduled_restart.clone(),
-            pause: status.pause,
-            old_data: self.quarantine_worker.old_data(),
-            special_file: self.postgres.instance.disk().found().and_then(|found| found.special_file.clone()),
+            tags: status.settings.tags.published.clone(),
+            restart: MemberRestart {
+                parameters: status.restart.parameters.clone(),
+                pending: status.restart.pending,
+                scheduled: status.restart.scheduled.clone(),
+            },
+            pause: status.settings.pause,
+            data_dir: MemberDataDir {
+                old_data: self.background.quarantine_worker.old_data(),
+                special_file: self
+                    .postgres
+                    .instance
+                    .disk()
+                    .found()
+                    .and_then(|found| found.special_file.clone()),
+            },
             ..Member::default()
         };
         let epoch = lease.leading().map(|held| held.epoch);
         record.checkpoint_pending = epoch.is_some()
-            && matches!(status.role, PostgresRole::Primary | PostgresRole::Promoted)
+            && matches!(status.postgres.role, PostgresRole::Primary | PostgresRole::Promoted)
             && self.decisions.memory.leader.checkpoint_epoch != epoch;
-        if let Some(server) = &status.server {
-            record.timeline = server.timeline;
-            record.replication_state.clone_from(&server.replication_state);
+        if let Some(server) = &status.postgres.server {
+            record.wal.timeline = server.timeline;
+            record.wal.replication_state.clone_from(&server.replication_state);
             match &server.position {
-                WalPosition::Primary(at) => record.xlog_location = Some(*at),
+                WalPosition::Primary(at) => record.wal.xlog_location = Some(*at),
                 WalPosition::Standby { received, replayed, .. } => {
-                    record.xlog_location = (*received).max(*replayed);
-                    record.receive_lsn = *received;
-                    record.replay_lsn = *replayed;
+                    record.wal.xlog_location = (*received).max(*replayed);
+                    record.wal.receive_lsn = *received;
+                    record.wal.replay_lsn = *replayed;
                 }
             }
         }

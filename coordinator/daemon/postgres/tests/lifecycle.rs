@@ -219,8 +219,10 @@ fn a_promotion_creates_an_unused_timeline() {
         session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         let sent = session.look().await.unwrap();
         for session in [&standby_session, &other_session] {
-            until("the table has arrived", async || session.look().await.unwrap().replayed >= sent.flush)
-                .await;
+            until("the table has arrived", async || {
+                session.look().await.unwrap().standby.replayed >= sent.flush
+            })
+            .await;
         }
         start_stop::stop(&primary.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         promote::reserve(&standby.paths, Timeline(1), Timeline(4)).unwrap();
@@ -237,7 +239,7 @@ fn a_promotion_creates_an_unused_timeline() {
         let conf = other.conf(Some(&standby));
         replication::follow(&other.paths, &conf, &other_postmaster, 150_000).await.unwrap();
         let written = standby_session.look().await.unwrap().flush;
-        let caught_up = async || other_session.look().await.unwrap().replayed >= written;
+        let caught_up = async || other_session.look().await.unwrap().standby.replayed >= written;
         until("n3 has come from timeline 1 to 5", caught_up).await;
         drop(other_session);
         start_stop::stop(&other.paths, &other_postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
@@ -246,7 +248,7 @@ fn a_promotion_creates_an_unused_timeline() {
         let (_, alone) = other.start(StartRole::Standby).await;
         assert!(!history(&other, 6), "a mark above the newest history would keep it from starting");
         until("n3 has replayed what it had of timeline 5", async || {
-            alone.look().await.unwrap().replayed >= written
+            alone.look().await.unwrap().standby.replayed >= written
         })
         .await;
 
@@ -265,10 +267,14 @@ fn a_standby_follows_and_is_promoted() {
         let (standby, standby_postmaster, standby_session) = bench.standby("n2", &primary).await;
         session.simple("INSERT INTO public.t VALUES (1)").await.unwrap();
         let sent = session.look().await.unwrap();
-        until("the row has arrived", async || standby_session.look().await.unwrap().replayed >= sent.flush)
-            .await;
+        until("the row has arrived", async || {
+            standby_session.look().await.unwrap().standby.replayed >= sent.flush
+        })
+        .await;
         let look = standby_session.look().await.unwrap();
-        assert!(look.in_recovery && look.receiver.is_some_and(|receiver| receiver.status == "streaming"));
+        assert!(
+            look.in_recovery && look.standby.receiver.is_some_and(|receiver| receiver.status == "streaming")
+        );
         drop(session);
         let began = Moment::now();
         start_stop::stop(&primary.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();

@@ -22,8 +22,10 @@ use crate::postgres::{
 
 async fn caught_up(primary: &PostgresSession, standby: &PostgresSession) {
     let end = primary.look().await.unwrap().write;
-    until("the standby has replayed everything", async || standby.look().await.unwrap().replayed >= end)
-        .await;
+    until("the standby has replayed everything", async || {
+        standby.look().await.unwrap().standby.replayed >= end
+    })
+    .await;
 }
 
 fn verdict(
@@ -81,7 +83,7 @@ fn a_former_primary_follows_after_a_clean_handover() {
         let began = Moment::now();
         old.follow(Some(&new));
         let (_postmaster, session) = old.start(StartRole::Standby).await;
-        until("it streams", async || session.look().await.unwrap().receiver.is_some()).await;
+        until("it streams", async || session.look().await.unwrap().standby.receiver.is_some()).await;
         println!("old primary streams again after {:?}", Moment::now().since(began));
         new_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         caught_up(&new_session, &session).await;
@@ -415,7 +417,7 @@ fn a_standby_changes_its_source_without_a_restart() {
         let followed = replication::follow(&third.paths, &conf, &p3, 150_000).await.unwrap();
         assert_eq!(followed, UpstreamChange::Reloaded);
         until("it streams from the new primary", async || {
-            let receiver = s3.look().await.unwrap().receiver;
+            let receiver = s3.look().await.unwrap().standby.receiver;
             receiver.is_some_and(|receiver| {
                 receiver.status == "streaming" && receiver.sender_host.as_deref() == Some(second.sockets())
             })
@@ -454,7 +456,7 @@ fn slots_are_created_advanced_and_dropped() {
         let before = of(&s2).await.unwrap().restart.unwrap();
         s1.simple("CREATE TABLE public.t (i int); SELECT pg_switch_wal()").await.unwrap();
         caught_up(&s1, &s2).await;
-        let replayed = s2.look().await.unwrap().replayed;
+        let replayed = s2.look().await.unwrap().standby.replayed;
         slots::advance(&s2, "n3", replayed).await.unwrap();
         assert!(of(&s2).await.unwrap().restart.unwrap() > before);
         let there = of(&s2).await.unwrap().restart;

@@ -31,7 +31,7 @@ fn the_status_query_reads_all_values_of_a_primary() {
         .await;
         let look = session.look().await.unwrap();
         assert!(!look.in_recovery && look.write >= look.flush && look.flush.0 > 0);
-        assert_eq!((look.timeline.0, look.received.0, look.receiver.clone()), (1, 0, None));
+        assert_eq!((look.timeline.0, look.standby.received.0, look.standby.receiver.clone()), (1, 0, None));
         let sender = look.senders.iter().find(|sender| sender.application_name == "n2").unwrap();
         assert_eq!(
             (sender.state.as_deref(), sender.sync_state.as_deref()),
@@ -41,9 +41,14 @@ fn the_status_query_reads_all_values_of_a_primary() {
         assert_eq!((slot.name.as_str(), slot.kind.as_str(), slot.active), ("n2", "physical", false));
         assert!(slot.restart.is_some() && slot.wal_status.as_deref() == Some("reserved"));
         let there = standby_session.look().await.unwrap();
-        assert!(there.in_recovery && there.write.0 == 0 && there.received.0 > 0 && !there.replay_paused);
+        assert!(
+            there.in_recovery
+                && there.write.0 == 0
+                && there.standby.received.0 > 0
+                && !there.standby.replay_paused
+        );
         assert_eq!((there.system_id, there.timeline), (look.system_id, look.timeline));
-        assert_eq!(there.receiver.unwrap().sender_host.as_deref(), Some(node.sockets()));
+        assert_eq!(there.standby.receiver.unwrap().sender_host.as_deref(), Some(node.sockets()));
         let began = Moment::now();
         for _ in 0..200 {
             session.look().await.unwrap();

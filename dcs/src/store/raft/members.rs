@@ -45,19 +45,19 @@ impl RaftNode {
         if what.is_none() {
             // Forget the last command. If the same change is needed again later, the old command would
             // come too late, and it would block all other changes.
-            self.wanted = None;
+            self.membership.wanted = None;
         }
         if let Some(what) = what {
             // Keep the same command while the same change is needed, so that its waiting time
             // continues.
-            let command = match self.wanted.take() {
+            let command = match self.membership.wanted.take() {
                 Some(command) if command.what == what => command,
                 _ => self.command(what),
             };
-            self.wanted = Some(command.clone());
+            self.membership.wanted = Some(command.clone());
             if let Some(CommandRefusal(Some(why))) = self.propose(&command)? {
                 let text = format!("the embedded store's members stay as they are: {why}");
-                if let Some(line) = self.remarks.news(&text, now) {
+                if let Some(line) = self.membership.log_limit.news(&text, now) {
                     tracing::warn!("{line}");
                 }
             }
@@ -78,7 +78,7 @@ impl RaftNode {
                  {voters} voters are needed. Start it, or if it is gone for good, run matriarchctl store remove",
                 voters / 2 + 1
             );
-            if let Some(line) = self.remarks.news(&text, now) {
+            if let Some(line) = self.membership.log_limit.news(&text, now) {
                 tracing::warn!("{line}");
             }
         }
@@ -152,8 +152,8 @@ impl RaftNode {
         };
         let learner = *self.conf.learners.iter().find(|id| is_level(id))?;
         // A member that has just failed was heard a moment ago, so ask if it is heard from now on.
-        self.promoting.retain(|id, _| *id == learner);
-        let since = *self.promoting.entry(learner).or_insert(now);
+        self.membership.promoting.retain(|id, _| *id == learner);
+        let since = *self.membership.promoting.entry(learner).or_insert(now);
         let address = self.machine.members.get(&learner)?;
         let others = || self.machine.members.iter().filter(|(id, _)| **id != learner);
         let former = others().find(|(_, other)| *other == address).map(|(id, _)| *id);
@@ -170,7 +170,7 @@ impl RaftNode {
     }
 
     fn admission(&mut self) -> Option<RaftAction> {
-        let (member, address) = self.joins.pop_first()?;
+        let (member, address) = self.membership.joins.pop_first()?;
         let is_member = self.machine.members.contains_key(&member);
         let may = self.machine.admitted.contains(&address)
             || self.machine.members.values().any(|known| *known == address);
@@ -241,8 +241,8 @@ impl RaftNode {
         }
         // Wait for new messages from all members, because one may have failed just before the
         // request.
-        self.leaving.retain(|_, since| now.since(*since) < FORGET);
-        let since = *self.leaving.entry(asked).or_insert(now);
+        self.membership.leaving.retain(|_, since| now.since(*since) < FORGET);
+        let since = *self.membership.leaving.entry(asked).or_insert(now);
         if now.since(since) < self.election() && !force {
             return Some(CommandRefusal(None));
         }

@@ -57,6 +57,19 @@ pub(crate) struct RaftNode {
     pub reformed: bool,
     pub renewals: Renewals,
     pub pending: PendingRequests,
+    /// Changes of the members that are in progress.
+    pub membership: MembershipChanges,
+    pub timing: Timing,
+    pub ticks: Ticks,
+    /// A random number for this start, so that old messages cannot be mistaken for new ones.
+    start: u64,
+    seq: u64,
+    /// What this member knows of the Raft leader.
+    pub leadership: RaftLeadership,
+}
+
+/// Changes of the members that are in progress.
+pub(crate) struct MembershipChanges {
     /// Members that ask to join.
     pub joins: BTreeMap<u64, String>,
     /// When each member was last heard.
@@ -67,21 +80,20 @@ pub(crate) struct RaftNode {
     pub promoting: BTreeMap<u64, Moment>,
     /// The membership change that the leader wants to make itself.
     pub wanted: Option<RaftCommand>,
-    pub timing: Timing,
-    pub ticks: Ticks,
-    /// A random number for this start, so that old messages cannot be mistaken for new ones.
-    start: u64,
-    seq: u64,
+    /// Recent log messages about the members.
+    pub log_limit: LogLimit,
+}
+
+/// What this member knows of the Raft leader.
+pub(crate) struct RaftLeadership {
     /// Term, leader, and whether this member is the leader and ready for requests.
     seen: (u64, u64, bool),
     /// Since when there is no leader.
     pub lost: Option<Moment>,
     /// When the missing leader was last logged.
-    pub said: Option<Moment>,
+    pub logged: Option<Moment>,
     /// Since when this member is the leader and ready for requests.
     pub leads_since: Moment,
-    /// Recent log messages about the members.
-    pub remarks: LogLimit,
 }
 
 impl RaftNode {
@@ -116,18 +128,22 @@ impl RaftNode {
             applied: meta.index,
             reformed: false,
             pending: PendingRequests::default(),
-            joins: BTreeMap::new(),
-            heard: BTreeMap::new(),
-            leaving: BTreeMap::new(),
-            promoting: BTreeMap::new(),
-            wanted: None,
+            membership: MembershipChanges {
+                joins: BTreeMap::new(),
+                heard: BTreeMap::new(),
+                leaving: BTreeMap::new(),
+                promoting: BTreeMap::new(),
+                wanted: None,
+                log_limit: LogLimit::default(),
+            },
             seq: 0,
             ticks: Ticks::start(now),
-            seen: (0, 0, false),
-            lost: Some(now),
-            said: None,
-            leads_since: now,
-            remarks: LogLimit::default(),
+            leadership: RaftLeadership {
+                seen: (0, 0, false),
+                lost: Some(now),
+                logged: None,
+                leads_since: now,
+            },
             transport,
             raw,
             machine,
@@ -212,7 +228,7 @@ impl RaftNode {
             }
             RaftInput::Join { member, address } => {
                 if self.leads() {
-                    self.joins.insert(member, address);
+                    self.membership.joins.insert(member, address);
                 } else {
                     self.transport.say(self.raw.raft.leader_id, ControlMessage::Join { member, address });
                 }
@@ -231,7 +247,7 @@ impl RaftNode {
     /// Processes a Raft message of another member.
     fn hear(&mut self, message: Message) -> Result<(), RaftNodeError> {
         let now = Moment::now();
-        self.heard.insert(message.from, now);
+        self.membership.heard.insert(message.from, now);
         let is_leaders = matches!(
             message.get_msg_type(),
             MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
@@ -381,20 +397,23 @@ impl RaftNode {
     /// After a change of the leader, sends all waiting requests again.
     fn turn(&mut self, now: Moment) {
         let seen = (self.raw.raft.term, self.raw.raft.leader_id, self.serves());
-        if seen == self.seen {
+        if seen == self.leadership.seen {
             return;
         }
         let (term, leader, serves) = seen;
-        if (term, leader) != (self.seen.0, self.seen.1) && leader != raft::INVALID_ID {
+        if (term, leader) != (self.leadership.seen.0, self.leadership.seen.1) && leader != raft::INVALID_ID {
             let name = self.machine.members.get(&leader).map_or("a member not yet known", String::as_str);
             tracing::info!("{name} leads the embedded store in term {term}");
         }
-        if leader == self.transport.member && serves && (term, true) != (self.seen.0, self.seen.2) {
+        if leader == self.transport.member
+            && serves
+            && (term, true) != (self.leadership.seen.0, self.leadership.seen.2)
+        {
             self.renewals.lead();
-            self.heard.values_mut().for_each(|heard| *heard = now);
-            self.leads_since = now;
+            self.membership.heard.values_mut().for_each(|heard| *heard = now);
+            self.leadership.leads_since = now;
         }
-        self.seen = seen;
+        self.leadership.seen = seen;
         self.pending.turn();
         self.publish_presence(now);
     }

@@ -25,27 +25,29 @@ impl RaftNode {
         if self.is_removed() {
             // The other members send it nothing any more, so it cannot know the leader.
             self.transport.ring.set_presence(Presence::Lost);
-            if self.said.is_none_or(|said| now.since(said) >= REMIND) {
-                self.said = Some(now);
+            if self.leadership.logged.is_none_or(|said| now.since(said) >= REMIND) {
+                self.leadership.logged = Some(now);
                 tracing::error!("{REMOVED}");
             }
             return;
         }
         if self.raw.raft.leader_id != raft::INVALID_ID {
-            if self.said.take().is_some() {
+            if self.leadership.logged.take().is_some() {
                 tracing::info!("the embedded store has a quorum again");
             }
-            self.lost = None;
+            self.leadership.lost = None;
             self.transport.ring.set_presence(Presence::There);
             return;
         }
-        let since = now.since(*self.lost.get_or_insert(now));
+        let since = now.since(*self.leadership.lost.get_or_insert(now));
         if since < LOST {
             return;
         }
         self.transport.ring.set_presence(Presence::Lost);
-        if self.said.is_none_or(|said| now.since(said) >= SAY) && !self.machine.members.is_empty() {
-            self.said = Some(now);
+        if self.leadership.logged.is_none_or(|said| now.since(said) >= SAY)
+            && !self.machine.members.is_empty()
+        {
+            self.leadership.logged = Some(now);
             let name = |member: &u64| self.machine.members.get(member).cloned().unwrap_or_default();
             let voters = self.conf.voters.len();
             let faults = self.transport.faults();
@@ -92,7 +94,12 @@ impl RaftNode {
         if member == self.transport.member {
             return Duration::ZERO;
         }
-        now.since(self.heard.get(&member).map_or(self.leads_since, |heard| (*heard).max(self.leads_since)))
+        now.since(
+            self.membership
+                .heard
+                .get(&member)
+                .map_or(self.leadership.leads_since, |heard| (*heard).max(self.leadership.leads_since)),
+        )
     }
 
     /// True if a member was heard within the last election timeout.
@@ -102,6 +109,7 @@ impl RaftNode {
 
     /// True if a member was heard after `since`.
     pub fn is_heard_since(&self, member: u64, since: Moment) -> bool {
-        member == self.transport.member || self.heard.get(&member).is_some_and(|heard| *heard > since)
+        member == self.transport.member
+            || self.membership.heard.get(&member).is_some_and(|heard| *heard > since)
     }
 }

@@ -87,23 +87,29 @@ pub(crate) struct Transport {
     /// The addresses of the other members. The task that keeps the connections watches this list.
     pub others: watch::Sender<BTreeMap<u64, String>>,
     queues: Mutex<BTreeMap<u64, PeerConnection>>,
-    /// For each member, why and since when it is not connected; `None` if it is connected.
-    faults: Mutex<BTreeMap<u64, Option<(String, Moment)>>>,
+    /// What this member knows of the other members.
+    members: KnownMembers,
     /// What this member waits for until it belongs to a store.
     awaited: Mutex<String>,
+    /// Addresses that are blocked by a test, to simulate a network partition.
+    cut: Mutex<BTreeSet<String>>,
+}
+
+/// What this member knows of the other members.
+struct KnownMembers {
+    /// For each member, why and since when it is not connected; `None` if it is connected.
+    faults: Mutex<BTreeMap<u64, Option<(String, Moment)>>>,
     removed: Mutex<BTreeSet<u64>>,
     /// Number of voters that have been silent for a minute, if this member is the Raft leader.
-    missed: AtomicUsize,
+    silent_voters: AtomicUsize,
     /// Members that keep renewals in memory.
     renewing: Mutex<BTreeSet<u64>>,
     /// Addresses of removed members.
-    left: Mutex<BTreeSet<String>>,
+    removed_addresses: Mutex<BTreeSet<String>>,
     /// The names of the members' nodes.
     names: Mutex<BTreeMap<u64, String>>,
     /// Addresses of members of a store that have connected while this member looked for its store.
     callers: Mutex<BTreeSet<String>>,
-    /// Addresses that are blocked by a test, to simulate a network partition.
-    cut: Mutex<BTreeSet<String>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -129,14 +135,16 @@ impl Transport {
             introduction: watch::Sender::new(introduction),
             others: watch::Sender::default(),
             queues: Mutex::default(),
-            faults: Mutex::default(),
+            members: KnownMembers {
+                faults: Mutex::default(),
+                removed: Mutex::default(),
+                silent_voters: AtomicUsize::new(0),
+                renewing: Mutex::default(),
+                removed_addresses: Mutex::default(),
+                names: Mutex::new(names),
+                callers: Mutex::default(),
+            },
             awaited: Mutex::new("its members are not all there".to_owned()),
-            removed: Mutex::default(),
-            missed: AtomicUsize::new(0),
-            renewing: Mutex::default(),
-            left: Mutex::default(),
-            names: Mutex::new(names),
-            callers: Mutex::default(),
             cut: Mutex::default(),
         }
     }
@@ -149,11 +157,11 @@ impl Transport {
 
     /// Sets the number of voters that have been silent for a minute.
     pub fn set_missed(&self, voters: usize) {
-        self.missed.store(voters, Ordering::Relaxed);
+        self.members.silent_voters.store(voters, Ordering::Relaxed);
     }
 
     pub fn missed(&self) -> usize {
-        self.missed.load(Ordering::Relaxed)
+        self.members.silent_voters.load(Ordering::Relaxed)
     }
 
     /// The current security settings.
@@ -174,8 +182,8 @@ impl Transport {
 
     /// Updates the lists of current and removed members.
     pub fn set_members(&self, machine: &StateMachine) {
-        *lock(&self.removed) = machine.removed.clone();
-        *lock(&self.left) = machine.left.clone();
+        *lock(&self.members.removed) = machine.removed.clone();
+        *lock(&self.members.removed_addresses) = machine.left.clone();
         let members = &machine.members;
         let mut others = members.clone();
         others.remove(&self.member);
@@ -200,34 +208,34 @@ impl Transport {
     pub fn note_caller(&self, them: &Hello) {
         let seeks = !self.introduction.borrow().known.contains(&self.address);
         if seeks && them.member != 0 && them.cluster != 0 && them.address != self.address {
-            lock(&self.callers).insert(them.address.clone());
+            lock(&self.members.callers).insert(them.address.clone());
         }
     }
 
     /// Returns the addresses of [`Transport::note_caller`].
     pub fn callers(&self) -> BTreeSet<String> {
-        lock(&self.callers).clone()
+        lock(&self.members.callers).clone()
     }
 
     pub fn is_removed(&self, member: u64) -> bool {
-        lock(&self.removed).contains(&member)
+        lock(&self.members.removed).contains(&member)
     }
 
     /// True if the member at this address was removed and no other member uses it.
     pub fn has_left(&self, address: &str) -> bool {
-        lock(&self.left).contains(address)
+        lock(&self.members.removed_addresses).contains(address)
     }
 
     /// Stores the name of a member's node.
     pub fn set_name(&self, member: u64, name: &str) {
         if !name.is_empty() {
-            lock(&self.names).insert(member, name.to_owned());
+            lock(&self.members.names).insert(member, name.to_owned());
         }
     }
 
     /// Stores whether a member keeps renewals in memory. An older version does not.
     pub fn set_renews_in_memory(&self, member: u64, renews: bool) {
-        let mut all = lock(&self.renewing);
+        let mut all = lock(&self.members.renewing);
         if renews {
             all.insert(member);
         } else {
@@ -236,12 +244,12 @@ impl Transport {
     }
 
     pub fn renews_in_memory(&self, member: u64) -> bool {
-        lock(&self.renewing).contains(&member)
+        lock(&self.members.renewing).contains(&member)
     }
 
     /// The names of the members that have connected to this one.
     pub fn names(&self) -> BTreeMap<u64, String> {
-        lock(&self.names).clone()
+        lock(&self.members.names).clone()
     }
 
     /// Opens the queue to a member. The returned receiver gets its frames.
@@ -253,7 +261,7 @@ impl Transport {
 
     pub fn close(&self, member: u64) {
         lock(&self.queues).remove(&member);
-        lock(&self.faults).remove(&member);
+        lock(&self.members.faults).remove(&member);
     }
 
     /// Adds a frame to a member's queue. Returns `false` if this is not possible now.
@@ -272,7 +280,7 @@ impl Transport {
 
     /// Stores why a member is not connected; `None` if it is connected.
     pub fn set_fault(&self, member: u64, fault: Option<String>) {
-        let mut faults = lock(&self.faults);
+        let mut faults = lock(&self.members.faults);
         let before = faults.remove(&member).flatten();
         let since = before.map_or_else(Moment::now, |(_, since)| since);
         faults.insert(member, fault.map(|why| (why, since)));
@@ -281,7 +289,7 @@ impl Transport {
     /// Returns the members that are not connected, with reason and time.
     pub fn faults(&self) -> BTreeMap<u64, (String, Moment)> {
         let others = self.others.borrow().clone();
-        let faults = lock(&self.faults);
+        let faults = lock(&self.members.faults);
         let mut found = BTreeMap::new();
         for member in others.into_keys() {
             match faults.get(&member) {
