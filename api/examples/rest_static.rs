@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         replication_state: None,
         senders: Vec::new(),
     };
+    let unknown = NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?);
     let status = NodeStatus {
         postgres: PostgresStatus {
             checked_at: later,
@@ -31,16 +32,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             role: PostgresRole::Primary,
             writable: true,
             server: Some(server),
-            ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?).postgres
+            ..unknown.postgres
         },
         lease: Some(LeaseStatus { epoch: Epoch(1), until: later }),
-        store: StoreStatus {
-            last_answer: Some((later, 1_795_158_110)),
-            leader_known: true,
-            ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?).store
-        },
+        store: StoreStatus { last_answer: Some((later, 1_795_158_110)), leader_known: true, ..unknown.store },
         last_cycle: later,
-        ..NodeStatus::unknown("batman".to_owned(), config::NodeName::new("node1")?)
+        ..unknown
     };
     let (_status, status) = watch::channel(Arc::new(status));
     let (_seen, seen) = watch::channel(WatchedView::default());

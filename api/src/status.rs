@@ -235,7 +235,7 @@ pub struct ReplicationStatus {
     /// True if this node is a quorum standby.
     pub quorum_standby: bool,
     /// The epoch of the only leader that this standby replicates from; 0 if there may be an older
-    /// one. See [`crate::peer::PeerAnswer::replicates_from_epoch`].
+    /// one. See [`crate::peer::PeerEpochs::replicates_from`].
     pub replicates_from_epoch: Epoch,
     /// The progress while the data directory is copied from another server; otherwise empty.
     pub copying: String,

@@ -53,7 +53,7 @@ impl World {
                 }
             }
             ["deafen", from, to] => {
-                drop(self.network.one_way_cuts.insert(((*from).to_owned(), (*to).to_owned())))
+                self.network.one_way_cuts.insert(((*from).to_owned(), (*to).to_owned()));
             }
             ["cut-wal", one, other] => return Some(self.cut_kind(Traffic::Wal, one, other)),
             ["cut-rest", one, other] => return Some(self.cut_kind(Traffic::Rest, one, other)),

@@ -46,6 +46,7 @@ const FOLDERS: [&str; 11] = [
 /// this.
 const FILE_LINES: usize = 600;
 const FUNCTION_LINES: usize = 100;
+const STRUCT_FIELDS: usize = 15;
 
 /// Words that are not allowed, and what to do instead.
 const WORDS: [(&str, &str); 9] = [
@@ -283,6 +284,24 @@ fn declared_type(line: &str) -> Option<&str> {
     (declares && name.starts_with(char::is_uppercase)).then_some(name)
 }
 
+/// A struct ends at the first closing brace with its own indentation. Its fields are one level deeper.
+fn structs_are_small(text: &str) -> Vec<String> {
+    let lines: Vec<&str> = text.lines().collect();
+    let heads = lines.iter().enumerate().filter(|(_, line)| line.contains("struct ") && line.ends_with('{'));
+    let too_large = heads.filter_map(|(at, head)| {
+        let name = declared_type(head)?;
+        let indent = &head[..head.len() - head.trim_start().len()];
+        let body = lines.iter().skip(at + 1).take_while(|line| line.strip_prefix(indent) != Some("}"));
+        let own = body.filter_map(|line| line.strip_prefix(indent)?.strip_prefix("    "));
+        let fields = own.filter(|line| line.starts_with(|first: char| first.is_lowercase() || first == '_'));
+        let fields = fields.count();
+        (fields > STRUCT_FIELDS).then(|| {
+            format!("{name} has {fields} fields: divide it by subject, the limit is {STRUCT_FIELDS}")
+        })
+    });
+    too_large.collect()
+}
+
 /// Returns each type name that is declared more than once. `files` are pairs of path and text.
 fn repeated_types<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let mut paths: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -407,6 +426,15 @@ fn type_names_are_unique() {
         assert_eq!(with(other).len(), 1, "{other}");
     }
     assert!(with("struct Ab;\n// struct A\nimpl B for C {\n    type A = u8;\n}").is_empty());
+}
+
+#[test]
+fn structs_have_few_fields() {
+    complain(|path, text| if is_rust(path) { structs_are_small(text) } else { vec![] });
+    let field = "    /// Text.\n    #[serde(default)]\n    pub a: Vec<\n        u8,\n    >,\n";
+    let with = |fields| structs_are_small(&format!("pub struct A {{\n{}}}\nb\n", field.repeat(fields)));
+    assert!(with(STRUCT_FIELDS).is_empty());
+    assert_eq!(with(STRUCT_FIELDS + 1).len(), 1);
 }
 
 #[test]

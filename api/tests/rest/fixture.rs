@@ -24,6 +24,12 @@ pub fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
+/// Returns the status after `change` was applied to it.
+pub fn changed(mut status: NodeStatus, change: impl FnOnce(&mut NodeStatus)) -> NodeStatus {
+    change(&mut status);
+    status
+}
+
 pub fn primary(now: Moment) -> NodeStatus {
     changed(NodeStatus::unknown("batman".to_owned(), name("node1")), |s| {
         s.postgres.checked_at = now;

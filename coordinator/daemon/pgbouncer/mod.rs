@@ -212,7 +212,6 @@ fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
 #[cfg(test)]
 mod tests {
     use api::status::LeaseStatus;
-    use api::status::{PostgresStatus, PublishedSettings};
     use dcs::{Epoch, Moment};
 
     use super::*;
@@ -221,26 +220,13 @@ mod tests {
     fn a_primary_stays_one_until_it_ends_or_stops() {
         let name = NodeName::new("n1").unwrap();
         let lease = Some(LeaseStatus { epoch: Epoch(1), until: Moment::now() });
-        let status = NodeStatus {
-            lease,
-            postgres: PostgresStatus {
-                writable: true,
-                ..NodeStatus::unknown("demo".to_owned(), name).postgres
-            },
-            ..NodeStatus::unknown("demo".to_owned(), name)
-        };
-        let silent = NodeStatus {
-            postgres: PostgresStatus { writable: false, ..status.clone().postgres },
-            ..status.clone()
-        };
+        let mut status = NodeStatus { lease, ..NodeStatus::unknown("demo".to_owned(), name) };
+        let mut silent = status.clone();
+        status.postgres.writable = true;
         let of = |status: &NodeStatus, state, before| {
-            server(
-                &NodeStatus {
-                    postgres: PostgresStatus { state, ..status.clone().postgres },
-                    ..status.clone()
-                },
-                before,
-            )
+            let mut status = status.clone();
+            status.postgres.state = state;
+            server(&status, before)
         };
         assert_eq!(of(&status, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Primary);
         assert_eq!(of(&silent, PostgresState::Unknown, LocalServerRole::Primary), LocalServerRole::Primary);
@@ -255,8 +241,7 @@ mod tests {
         );
         let lost = NodeStatus { lease: None, ..status.clone() };
         assert_eq!(of(&lost, PostgresState::Running, LocalServerRole::Primary), LocalServerRole::Other);
-        let standby =
-            NodeStatus { settings: PublishedSettings { standby_cluster: true, ..silent.settings }, ..silent };
-        assert_eq!(of(&standby, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Other);
+        silent.settings.standby_cluster = true;
+        assert_eq!(of(&silent, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Other);
     }
 }

@@ -186,14 +186,10 @@ fn standby() -> NodeStatus {
         replication_state: None,
         senders: Vec::new(),
     };
-    NodeStatus {
-        postgres: PostgresStatus {
-            role: PostgresRole::Replica,
-            server: Some(server),
-            ..NodeStatus::unknown("batman".to_owned(), NodeName::new("b").unwrap()).postgres
-        },
-        ..NodeStatus::unknown("batman".to_owned(), NodeName::new("b").unwrap())
-    }
+    let mut status = NodeStatus::unknown("batman".to_owned(), NodeName::new("b").unwrap());
+    status.postgres.role = PostgresRole::Replica;
+    status.postgres.server = Some(server);
+    status
 }
 
 fn switchover(leader: Option<&str>, candidate: Option<&str>, at: Option<&str>) -> RestCommand {

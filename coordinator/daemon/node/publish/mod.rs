@@ -92,12 +92,6 @@ impl Node {
     ) -> NodeStatus {
         let now = Moment::now();
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let (reached, known) = {
-            let seen = self.store.watched.borrow();
-            // An idle store sends no changes, but it renews the lease.
-            let renewed = lease.session.as_ref().filter(|_| seen.reachable).map(StoreSession::renewed);
-            (seen.reached.max(renewed.unwrap_or_default()), seen.view.is_some())
-        };
         let look = self.postgres.instance.look().cloned();
         let data = self.postgres.instance.data(&self.config.settings, None);
         let unseen = self.unseen_primary(&data);
@@ -112,6 +106,8 @@ impl Node {
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
         let acknowledges = acknowledges(&view, &self.config.settings.node.name);
         NodeStatus {
+            scope: self.config.settings.node.scope.clone(),
+            name: self.config.settings.node.name.clone(),
             postgres: PostgresStatus {
                 // "No answer" is also a fresh observation.
                 checked_at: look
@@ -153,19 +149,7 @@ impl Node {
                     .collect(),
                 scheduled: self.requests.scheduled_restart.as_ref().map(ScheduledRestart::document),
             },
-            store: StoreStatus {
-                last_answer: known.then(|| (reached, epoch_of(reached, now))),
-                leader_known: view.leader.is_some(),
-                optime: view.status.optime,
-                full: self.publisher.writes.full,
-                silent_voters: self.store.connection.silent_voters(),
-                known_timeline: self.decisions.memory.store.known.timeline,
-                ..NodeStatus::unknown(
-                    self.config.settings.node.scope.clone(),
-                    self.config.settings.node.name.clone(),
-                )
-                .store
-            },
+            store: self.store_status(lease, &view, now),
             replication: ReplicationStatus {
                 sync_standby: acknowledges == SynchronousMode::On,
                 quorum_standby: acknowledges == SynchronousMode::Quorum,
@@ -193,10 +177,25 @@ impl Node {
             logical_slots: look.as_ref().and_then(|(_, look)| logical_slots(look)),
             retrying: self.retrying(now),
             backups: self.postgres.backups.state(),
-            ..NodeStatus::unknown(
-                self.config.settings.node.scope.clone(),
-                self.config.settings.node.name.clone(),
-            )
+        }
+    }
+
+    /// Builds the part of the status that describes the store.
+    fn store_status(&self, lease: &LeaseState, view: &dcs::ClusterView, now: Moment) -> StoreStatus {
+        let watched = self.store.watched.borrow();
+        // An idle store sends no changes, but it renews the lease.
+        let renewed = lease.session.as_ref().filter(|_| watched.reachable).map(StoreSession::renewed);
+        let reached = watched.reached.max(renewed.unwrap_or_default());
+        let known = watched.view.is_some();
+        drop(watched);
+        StoreStatus {
+            last_answer: known.then(|| (reached, epoch_of(reached, now))),
+            leader_known: view.leader.is_some(),
+            optime: view.status.optime,
+            full: self.publisher.writes.full,
+            silent_voters: self.store.connection.silent_voters(),
+            known_timeline: self.decisions.memory.store.known.timeline,
+            never_answered: false,
         }
     }
 
