@@ -67,7 +67,7 @@ fn hash_password() -> anyhow::Result<()> {
     if password.len() < 8 {
         bail!("this password is shorter than 8 letters: choose a longer one");
     }
-    let hash = api::identity::hash(&password).context("the system gives no numbers by chance")?.to_string();
+    let hash = api::identity::hash(&password).context("the system provides no random numbers")?.to_string();
     report::tell(|| hash.clone().into(), &hash)
 }
 

@@ -205,7 +205,7 @@ impl AccessRules {
         if self.needs_certificate && caller.certificate.is_none() {
             return Err(AccessDenied::Certificate);
         }
-        let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::nobody(), how });
+        let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::anonymous(), how });
         let given = shown.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
         if self.password.as_ref().zip(given).is_some_and(|(known, given)| same(known.as_bytes(), given)) {
             return shared("with the login of restapi.authentication");

@@ -71,7 +71,7 @@ async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, 
 fn wanted(path: &str) -> &'static str {
     match path {
         "/switchover" => {
-            r#"send who leads now, {"leader": "NAME"}, and if you wish "candidate" and "scheduled_at""#
+            r#"send the current leader, {"leader": "NAME"}, and optionally "candidate" and "scheduled_at""#
         }
         "/failover" => r#"send who shall lead, {"candidate": "NAME"}"#,
         "/config" => r#"send settings, such as {"ttl": 20}"#,

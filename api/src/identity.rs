@@ -27,7 +27,7 @@ pub struct CallerIdentity {
 impl CallerIdentity {
     /// A client without a user name, with the normal rights.
     #[must_use]
-    pub fn nobody() -> Self {
+    pub fn anonymous() -> Self {
         Self { name: None, automation: false, owner: None, right: UserRight::Operate }
     }
 

@@ -235,7 +235,7 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     );
     page.gauge(
         "matriarch_stranger_seconds",
-        "How long the last such connection lived, in which its word counted as the member's.",
+        "How long the last such connection lasted. Postgres counted its acknowledgements as the member's.",
         seconds(status.postgres.foreign_senders.last),
     );
     page.gauge(

@@ -71,7 +71,7 @@ fn operation(route: &Route) -> Value {
     operation
 }
 
-/// An answer with this status code. Errors are told as text, which Patroni calls HTML.
+/// An answer with this status code. Errors are sent as text, which Patroni calls HTML.
 fn answer(route: &Route, bodies: &EndpointBodies, code: u16) -> Value {
     let status = StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason());
     let mut answer = json!({"description": status.unwrap_or("Answer")});

@@ -326,14 +326,14 @@ pub static ROUTES: &[Route] = &[
         "/audit",
         Endpoint::Audit,
         &[200, 500],
-        "What was done to this node's data directory, as it was written, and what is wrong with the writing.",
+        "The audit log of this node's data directory, and the problems found in it.",
     ),
     guarded(
         Method::GET,
         "/approvals",
         Endpoint::Approvals,
         &[200, 500],
-        "Acts that people must agree to, and who did.",
+        "Requests for actions that need an approval, and their approvals.",
     ),
     guarded(
         Method::POST,

@@ -28,7 +28,7 @@ pub const UNMODELLED: [(&str, &str); 17] = [
     ("F94", "the world's store has no members of its own; tested with real ones"),
     (
         "F103",
-        "nobody promotes a server by hand by chance, and claims keep numbers apart; scenario returns-twin-timelines",
+        "random scripts promote no server by hand, and claims keep numbers apart; scenario returns-twin-timelines",
     ),
     ("F137", "what was acknowledged is on disk in this world"),
     ("F148", "the world has one host for each name"),

@@ -217,7 +217,7 @@ impl World {
     /// Checks that there was no failover if there was no fault.
     pub(super) fn keeps_its_leader(&mut self) {
         if self.mints > self.transcript.mints_then {
-            self.broken("nothing befell the cluster, and somebody was promoted".to_owned());
+            self.broken("a standby was promoted although there was no fault".to_owned());
         }
     }
 

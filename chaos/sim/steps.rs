@@ -311,7 +311,7 @@ impl World {
         self.store.renew(session, until, ttl);
         self.ignorance(name);
         if !known {
-            return Err("the store did not answer in time: nobody knows whether it was done".to_owned());
+            return Err("the store did not answer in time: the result is unknown".to_owned());
         }
         let held = authority(ttl, local, epoch, revision);
         self.daemon(name).lease.held = Some(held);

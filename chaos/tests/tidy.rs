@@ -52,7 +52,7 @@ const STRUCT_FIELDS: usize = 15;
 const WORDS: [(&str, &str); 9] = [
     (concat!("TO", "DO"), "do it now or open an issue"),
     (concat!("FIX", "ME"), "fix it"),
-    (concat!("tokio::", "spawn("), "use a JoinSet that somebody awaits"),
+    (concat!("tokio::", "spawn("), "use a JoinSet that is awaited"),
     (concat!("thread::", "sleep"), "wait for an event with a deadline"),
     (concat!("Hash", "Map"), "use BTreeMap: random order breaks replay"),
     (concat!("Hash", "Set"), "use BTreeSet: random order breaks replay"),
@@ -157,6 +157,18 @@ fn comments_are_precise(text: &str) -> Vec<String> {
     let words: BTreeSet<&str> = comments.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
     let found = VAGUE.iter().filter(|word| words.contains(**word));
     found.map(|word| format!("{word} in a comment: name the node, the process or the person")).collect()
+}
+
+/// The same words must not be a part of the name of a function or a test.
+fn function_names_are_precise(text: &str) -> Vec<String> {
+    let names = text.split("fn ").skip(1).filter_map(|rest| rest.split(['(', '<', ' ']).next());
+    let vague = names.filter(|name| name.split('_').any(|word| VAGUE.contains(&word)));
+    vague.map(|name| format!("{name}: name the node, the process or the person")).collect()
+}
+
+/// Checks the comments of a scenario, which begin with `#`.
+fn scenario_comments_are_precise(text: &str) -> Vec<String> {
+    comments_are_precise(&text.replace('#', "//"))
 }
 
 fn ignores_no_test(text: &str) -> Vec<String> {
@@ -412,6 +424,20 @@ fn comments_name_what_they_mean() {
         assert_eq!(comments_are_precise(&format!("/// For {word}.")).len(), 1, "{word}");
         assert_eq!(comments_are_precise(&format!("a(); // {}", word.to_uppercase())).len(), 1, "{word}");
         assert!(comments_are_precise(&format!("a(\"{word}\");\n// `{word}_waits`")).is_empty(), "{word}");
+    }
+}
+
+#[test]
+fn functions_and_scenarios_name_what_they_mean() {
+    complain(|path, text| match path.strip_prefix("chaos/tests/scenarios/") {
+        Some(_) => scenario_comments_are_precise(text),
+        None if is_rust(path) => function_names_are_precise(text),
+        None => vec![],
+    });
+    for word in VAGUE {
+        assert_eq!(function_names_are_precise(&format!("async fn tells_{word}() {{}}")).len(), 1, "{word}");
+        assert_eq!(scenario_comments_are_precise(&format!("# For {word}.\nkill n1")).len(), 1, "{word}");
+        assert!(scenario_comments_are_precise(&format!("# No leader.\nexpect {word} leads")).is_empty());
     }
 }
 

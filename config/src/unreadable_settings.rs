@@ -7,7 +7,5 @@ use crate::ClusterConfig;
 #[must_use]
 pub fn withheld(cluster: &ClusterConfig) -> Vec<String> {
     let unreadable = cluster.unreadable.iter();
-    unreadable
-        .map(|key| format!("{key} cannot be read, so it is not known what it promises; correct it"))
-        .collect()
+    unreadable.map(|key| format!("{key} cannot be read, so its guarantee is not known; correct it")).collect()
 }

@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     let socket = socket_type(stdin.as_fd());
     if !matches!(socket, Ok(SocketType::SEQPACKET)) {
         eprintln!(
-            "matriarch-fencer is started by matriarch, which talks to it over a socket: nothing to do for people"
+            "matriarch-fencer is started by matriarch, which talks to it over a socket: do not start it by hand"
         );
         return ExitCode::FAILURE;
     }

@@ -91,12 +91,12 @@ pub fn prompt(place: &InstallRoot) -> String {
 pub fn banner(place: &InstallRoot) -> String {
     let line = |(node, role): &(GuardedNode, ReportedRole)| {
         let say = match role {
-            ReportedRole::Primary => "takes every write of the cluster; what is here is irreplaceable",
+            ReportedRole::Primary => "takes every write of the cluster; its data cannot be replaced",
             ReportedRole::Replica => {
                 "follows the primary; to replace its data by a new copy, run matriarchctl reinit, never rm"
             }
             ReportedRole::Unknown => {
-                "its daemon does not say what it is: treat it as the PRIMARY, see matriarchctl list"
+                "its daemon does not report its role: treat it as the PRIMARY, see matriarchctl list"
             }
         };
         format!(

@@ -97,13 +97,13 @@ fn daemon(body: String) -> SocketAddr {
     address
 }
 
-fn nobody() -> SocketAddr {
+fn closed_port() -> SocketAddr {
     "127.0.0.1:1".parse().unwrap()
 }
 
 #[test]
 fn commands_that_touch_the_data_directory_are_refused() {
-    let host = GuardedHost::new(nobody());
+    let host = GuardedHost::new(closed_port());
     host.install();
     symlink(host.path("db"), host.path("other/way")).unwrap();
     let lines = [
@@ -146,7 +146,7 @@ fn commands_that_touch_the_data_directory_are_refused() {
 
 #[test]
 fn other_commands_run_the_real_tool() {
-    let host = GuardedHost::new(nobody());
+    let host = GuardedHost::new(closed_port());
     host.install();
     symlink(host.path("db/pg"), host.path("other/link")).unwrap();
     let lines = [
@@ -180,7 +180,7 @@ fn the_prompt_shows_the_reported_role_or_unknown() {
     let replica = knows("replica");
     assert!(replica.contains("REPLICA") && replica.contains(";44m"), "{replica:?}");
     for unknown in
-        [says("unknown", "n1"), says("primary", "n2"), shown(daemon("{".to_owned())), shown(nobody())]
+        [says("unknown", "n1"), says("primary", "n2"), shown(daemon("{".to_owned())), shown(closed_port())]
     {
         assert!(unknown.contains("UNKNOWN") && unknown.contains(";43m"), "{unknown:?}");
     }
@@ -247,7 +247,7 @@ fn shown(rest: SocketAddr) -> String {
 
 #[test]
 fn installed_twice_is_installed_once_and_removed_is_gone() {
-    let host = GuardedHost::new(nobody());
+    let host = GuardedHost::new(closed_port());
     host.install();
     let before = listing(&host.path("root"));
     host.install();
@@ -260,7 +260,7 @@ fn installed_twice_is_installed_once_and_removed_is_gone() {
 
 #[test]
 fn foreign_files_are_left_alone() {
-    let host = GuardedHost::new(nobody());
+    let host = GuardedHost::new(closed_port());
     let foreign = host.path("root").join(BIN).join("mv");
     fs::create_dir_all(foreign.parent().unwrap()).unwrap();
     fs::write(&foreign, "somebody's").unwrap();
@@ -286,7 +286,7 @@ fn listing(below: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn in_the_shell_the_kernel_refuses() {
-    let host = GuardedHost::new(nobody());
+    let host = GuardedHost::new(closed_port());
     let config = host.path("node.yml");
     let run = |line: &str| {
         let mut command = Command::new(GUARD);

@@ -318,7 +318,7 @@ pub struct StatusRecord {
     /// not write this.
     #[serde(default)]
     pub failover_slots: BTreeSet<String>,
-    /// Logical slots of the settings whose readers have lost changes. No leader makes them anew.
+    /// Logical slots of the settings whose readers have lost changes. No leader creates them again.
     /// Patroni does not write this.
     #[serde(default)]
     pub lost_slots: BTreeSet<String>,

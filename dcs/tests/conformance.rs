@@ -366,7 +366,7 @@ async fn a_cluster_is_initialised_once(fixture: StoreFixture) {
     assert!(!dcs.delete_initialize(&a).await.unwrap());
 }
 
-/// Only one member at a time can have the turn. It ends when the session of that member ends.
+/// Only one member at a time can hold the cluster-wide lock. It ends when the session of that member ends.
 async fn one_has_the_turn(fixture: StoreFixture) {
     let (one, other) = (fixture.node().await, fixture.node().await);
     let (mine, theirs) = (one.open_session(TTL).await.unwrap(), other.open_session(TTL).await.unwrap());

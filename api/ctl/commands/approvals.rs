@@ -119,7 +119,7 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
                 }
                 if let Some(agreed) = told.get("lose").filter(|agreed| !agreed.is_null()) {
                     note(format!(
-                        "{}: until {} reinit may move what is nowhere else into the quarantine",
+                        "{}: until {} reinit may move unreplicated data into the quarantine",
                         member.name,
                         text(agreed, "until")
                     ));

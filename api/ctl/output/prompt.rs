@@ -74,7 +74,7 @@ pub fn insist(question: &str) -> anyhow::Result<String> {
 /// # Errors
 /// If standard input ends.
 pub fn confirm(question: &str) -> anyhow::Result<bool> {
-    agrees(question)?.with_context(|| nobody(FORCE))
+    agrees(question)?.with_context(|| no_answer(FORCE))
 }
 
 /// Asks for yes or no after the requested action. If there is no answer, this means no.
@@ -116,10 +116,10 @@ pub fn password(advice: &str) -> anyhow::Result<String> {
 }
 
 fn answer(question: &str, advice: &str) -> anyhow::Result<String> {
-    line(question)?.with_context(|| nobody(advice))
+    line(question)?.with_context(|| no_answer(advice))
 }
 
-fn nobody(advice: &str) -> String {
+fn no_answer(advice: &str) -> String {
     format!("no answer was given, so nothing was changed; {advice}")
 }
 

@@ -169,7 +169,7 @@ async fn strike(
     let (from, began) = (history_writer.now(), Moment::now());
     if let Some((fault, on, for_ms)) = case.strike() {
         let struck = fault::strike(field, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
-        let InjectedFault::Hit { cure, .. } = struck else { anyhow::bail!("the fault hit nobody") };
+        let InjectedFault::Hit { cure, .. } = struck else { anyhow::bail!("the fault hit no node") };
         tokio::time::sleep(Duration::from_millis(for_ms).saturating_sub(Moment::now().since(began))).await;
         fault::cure(field, cure).await?;
     } else {

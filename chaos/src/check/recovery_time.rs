@@ -18,7 +18,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             late(format!("only after {:.1} s, the limit is {:.0} s", seconds(took), seconds(limit)))
         }
         None => {
-            let why = history.end.complaint.as_deref().unwrap_or("nobody knows why");
+            let why = history.end.complaint.as_deref().unwrap_or("the cause is unknown");
             let first = why.lines().next().unwrap_or_default();
             late(format!("not within {:.0} s: {first}", seconds(limit)))
         }

@@ -9,7 +9,7 @@ mod transcript;
 
 use std::path::PathBuf;
 
-/// What `matriarch-chaos gitlab-2017` is told.
+/// The arguments of `matriarch-chaos gitlab-2017`.
 #[derive(Debug, clap::Args)]
 pub struct DrillArgs {
     /// Write the transcript to this file too

@@ -1,5 +1,5 @@
 //! A data directory is deleted under its running server. The daemon notices it at once, saves the
-//! files that are still open, and hands over the lead. It does not replace the remaining files.
+//! files that are still open, and hands over leadership. It does not replace the remaining files.
 
 use std::process::Command;
 use std::time::Duration;

@@ -135,7 +135,7 @@ async fn reinit_of_a_protected_directory_is_refused_at_once() {
     let (code, text) = answer(node, "POST", "/reinitialize", json!({})).await;
     assert_eq!(code, 503, "{text}");
     assert!(text.starts_with("can not reinitialize: the data directory stays where it is: "), "{text}");
-    assert!(text.contains("precious.txt") && text.contains("move what is not Postgres's out"), "{text}");
+    assert!(text.contains("precious.txt") && text.contains("move files that do not belong"), "{text}");
     assert_eq!(node.postmaster(), before, "Postgres runs on");
     std::fs::remove_file(&precious).unwrap();
     node.reinitialize(&json!({})).await.unwrap();

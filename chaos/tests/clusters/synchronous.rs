@@ -400,7 +400,7 @@ async fn a_foreign_walsender_with_a_members_name_is_terminated() {
     let (leader, _) = cluster.roles().await.unwrap();
     let aside = cluster.dir().join("stranger");
     std::fs::create_dir_all(&aside).unwrap();
-    // Postgres ignores upper and lower case in this name. A slot of its own does not help the stranger.
+    // Postgres ignores upper and lower case in this name. A slot of its own does not help the foreign client.
     leader.sql("select pg_create_physical_replication_slot('stranger', true)").await.unwrap();
     let name = &standbys[0];
     for (name, slot) in [(name, None), (&name.to_uppercase(), None), (name, Some("--slot=stranger"))] {

@@ -381,7 +381,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "matriarch.event_webhook",
         ValueType::Url,
         "",
-        "Each event is posted to this URL as JSON. A URL that contains a secret belongs into the node's file, because everybody who reaches the REST port can read the cluster's settings.",
+        "Each event is posted to this URL as JSON. A URL that contains a secret belongs into the node's file, because any client that reaches the REST port can read the cluster's settings.",
     ),
     both(
         "matriarch.smoke_test.command",

@@ -204,7 +204,7 @@ type PurgeComparison = ((Timeline, Lsn), Vec<(Timeline, Lsn)>, Option<Fork>);
 
 fn compare(purge: &PurgeEvidence) -> Result<PurgeComparison, RemovalRefusal> {
     let content = purge.content.as_ref().ok_or(RemovalRefusal::HistoryUnknown)?;
-    is_fresh(purge.now, content.at, "the look at what it holds")?;
+    is_fresh(purge.now, content.at, "the check of its content")?;
     let leader = purge.leadership.as_ref().map(|found| &found.leader);
     let found = content.leaders.as_ref().filter(|found| Some(&found.member) == leader);
     let found = found.ok_or(RemovalRefusal::HistoryUnknown)?;
@@ -240,7 +240,7 @@ impl PurgeObstacle {
             }
             Self::Proof(refusal) => refusal.remedy(),
             Self::NotWhole => "see what it is with matriarchctl quarantine show",
-            Self::Exchanged => "look at the entry, and ask again for what is there now",
+            Self::Exchanged => "check the entry, and repeat the request",
             Self::InUse => "stop that process",
             Self::Mounted => "unmount what is mounted in it",
             Self::Unique { .. } => {
@@ -260,7 +260,7 @@ impl fmt::Display for PurgeObstacle {
         match self {
             Self::Proof(refusal) => refusal.reason(f),
             Self::NotWhole => f.write_str("it is no data directory that was moved aside whole"),
-            Self::Exchanged => f.write_str("it is not what was there when this was decided"),
+            Self::Exchanged => f.write_str("it has changed since this was decided"),
             Self::InUse => f.write_str("a process uses it"),
             Self::Mounted => f.write_str("another file system is mounted in it"),
             Self::Unique { fork: Some(fork) } => write!(f, "what it has beyond {fork} is nowhere else"),

@@ -138,7 +138,7 @@ impl RemovalRefusal {
                 "check postgresql.data_dir and its mount; if the directory is right, move it aside by hand"
             }
             Self::UnreadableControl => "the directory may be damaged: look at it, and move it aside by hand",
-            Self::UnknownFiles(_) => "move what is not Postgres's out of the data directory",
+            Self::UnknownFiles(_) => "move files that do not belong to Postgres out of the data directory",
             Self::QuarantineElsewhere => {
                 "put the quarantine on the file system of the data directory. If that is a mount point itself, put it below, or write \
                  matriarch.quarantine_dir: <data_dir>/pgsql_tmp/pgsql_tmp.quarantine"
@@ -161,7 +161,7 @@ impl RemovalRefusal {
             Self::CopyOfAnotherHistory(_) => "it is cloned again, from the present leader",
             Self::NoTurn => "wait until the store answers",
             Self::TurnOfAnother(_) => "it is tried again when that one is done",
-            Self::TurnIsOver => "it is tried again with a new turn",
+            Self::TurnIsOver => "it is tried again with a new cluster-wide lock",
             Self::TooFewCopies { .. } => "bring more replicas up, or lower matriarch.min_copies",
             Self::HistoryUnknown => {
                 "it is tried again; if that goes on, check that the leader answers and that pg_wal here is readable"
@@ -228,11 +228,13 @@ impl RemovalRefusal {
             Self::LeaderReadOnly(leader) => write!(f, "the leader {leader} does not take writes"),
             Self::OtherCluster(leader) => write!(f, "the leader {leader} has another system identifier"),
             Self::LeaderChanged => f.write_str("the leader changed meanwhile"),
-            Self::NoTurn => f.write_str("the store did not say that it is this node's turn"),
+            Self::NoTurn => {
+                f.write_str("the store did not confirm that this node holds the cluster-wide lock")
+            }
             Self::TurnOfAnother(holder) => {
                 write!(f, "one data directory at a time, and the lock is held by {holder}")
             }
-            Self::TurnIsOver => f.write_str("this node's turn has run out"),
+            Self::TurnIsOver => f.write_str("this node's cluster-wide lock has expired"),
             Self::TooFewCopies { left, wanted } => {
                 write!(f, "only {left} verified copies would remain, matriarch.min_copies is {wanted}")
             }
@@ -245,7 +247,7 @@ impl RemovalRefusal {
                 f,
                 "acknowledged_data_at_risk: what it has beyond {fork} is nowhere else and may have been acknowledged"
             ),
-            Self::RoomUnknown => f.write_str("it is not known whether a copy beside it has room"),
+            Self::RoomUnknown => f.write_str("it is not known whether there is space for a copy beside it"),
             Self::NoRoom { needed, free } => write!(
                 f,
                 "a copy beside it needs {needed} bytes (with matriarch.min_free_space), and {free} are free"

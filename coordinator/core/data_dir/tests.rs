@@ -199,7 +199,7 @@ fn the_directory_stays_without_lock_commit_guarantee_or_space() {
         (with(|e| e.turn = Some(other)), RemovalRefusal::TurnOfAnother("n3: rewind".into())),
         (turn(|t| t.until = seconds(100)), RemovalRefusal::TurnIsOver),
         (with(|e| e.content = None), RemovalRefusal::HistoryUnknown),
-        (content(|c| c.at = seconds(60)), RemovalRefusal::Stale("the look at what it holds")),
+        (content(|c| c.at = seconds(60)), RemovalRefusal::Stale("the check of its content")),
         (content(|c| c.leaders = None), RemovalRefusal::HistoryUnknown),
         (leaders(|l| l.member = name("n3")), RemovalRefusal::HistoryUnknown),
         (leaders(|l| l.at = seconds(60)), RemovalRefusal::Stale("the leader's history")),

@@ -71,7 +71,7 @@ fn loss_is_agreed(evidence: &Evidence) -> bool {
 /// Checks that no acknowledged commit is lost, or that two people agreed to the loss.
 pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let Some(content) = &evidence.content else { return Err(RemovalRefusal::HistoryUnknown) };
-    fresh(evidence, content.at, "the look at what it holds")?;
+    fresh(evidence, content.at, "the check of its content")?;
     if content.is_being_rewound {
         return Ok(());
     }

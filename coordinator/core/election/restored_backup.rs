@@ -103,7 +103,7 @@ fn goes_further(seen: &Observation, view: &ClusterView, control: &ControlData) -
     let recorded = view.status.optime.unwrap_or(Lsn(0));
     (recorded > control.checkpoint).then(|| {
         alloc::format!(
-            "the store says that the cluster came to {recorded}, and this backup begins at {}",
+            "the store says that the cluster reached {recorded}, and this backup begins at {}",
             control.checkpoint
         )
     })

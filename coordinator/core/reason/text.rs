@@ -25,7 +25,7 @@ impl fmt::Display for Reason {
                     "the store does not answer; the lease still holds, and to go on after it {who} must agree (failsafe mode): {open}"
                 )
             }
-            Self::FailsafeForgotten(name) => write!(f, "the store does not answer, and {name} (Patroni) does not leave the lead to this node any more: ending writes"),
+            Self::FailsafeForgotten(name) => write!(f, "the store does not answer, and {name} (Patroni) no longer accepts this node as leader: ending writes"),
             Self::FailsafeLeads => f.write_str(
                 "continue to run as a leader because failsafe mode is enabled and enough members are accessible",
             ),
@@ -50,7 +50,7 @@ impl fmt::Display for Reason {
             Self::OldKey(name) => write!(f, "the store has old records again (a backup of it was put back), and by them {name} leads: waiting for that key to run out; if {name} really leads now and its data is to stay, clone this node again (matriarchctl reinit)"),
             Self::RecordsLost => f.write_str("the store lost the cluster's records: waiting for the node that led last to write them again: start it; if it is gone for good, name another and accept the loss (matriarchctl failover); if a new cluster is meant, restart the daemons that have no data"),
             Self::ToxicData(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to rewind from again"),
-            Self::ToxicData(Unfinished::Bootstrap) => f.write_str("a bootstrap of ours did not end: its remains go to the quarantine"),
+            Self::ToxicData(Unfinished::Bootstrap) => f.write_str("this node's bootstrap did not finish: moving its files to the quarantine"),
             Self::CreateCluster => f.write_str("trying to bootstrap a new cluster"),
             Self::CreateStandby => f.write_str("trying to bootstrap a new standby cluster from the one that it follows"),
             Self::StandbyLeading => f.write_str("no action. I am the standby leader with the lock"),
@@ -170,7 +170,7 @@ impl fmt::Display for Reason {
             Self::PausedReleaseLease => f.write_str("PAUSE: releasing the lease, I am not a primary"),
             Self::Restart => f.write_str("restart in progress, an operator asked for it"),
             Self::Reinitialize => f.write_str("reinitialize in progress, an operator asked for it"),
-            Self::AskCustody => f.write_str("an operator asked for a new copy: proving that the old one may go"),
+            Self::AskCustody => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),
             Self::Withheld(why) => write!(f, "this node may not lead any more: {why}"),
             Self::Stopping => f.write_str("shutting down: an operator stopped the daemon"),

@@ -93,7 +93,7 @@ pub struct SyncVoters<N: Ord> {
 impl<N: Ord + Clone> SyncVoters<N> {
     /// Only the leader may lead.
     #[must_use]
-    pub fn nobody() -> Self {
+    pub fn empty() -> Self {
         Self { quorum: 0, names: BTreeSet::new() }
     }
 
@@ -150,7 +150,7 @@ pub fn next<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncChange<N>> {
     if !now.voters.covers(&now.wait) {
         // Another process has changed the list (F132). From now on only the leader certainly has
         // all commits.
-        return Some(SyncChange::Record(SyncVoters::nobody()));
+        return Some(SyncChange::Record(SyncVoters::empty()));
     }
     if now.wait == target {
         return grow(now).map(SyncChange::Record);
@@ -194,7 +194,7 @@ fn narrowed<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) ->
     let stay = target.names();
     let names: BTreeSet<N> = now.voters.names.intersection(&stay).cloned().collect();
     let quorum = now.voters.quorum.max(names.len().saturating_sub(target.holders(&names)));
-    if quorum < names.len() { SyncVoters { quorum, names } } else { SyncVoters::nobody() }
+    if quorum < names.len() { SyncVoters { quorum, names } } else { SyncVoters::empty() }
 }
 
 /// Minimum number of `names` that have every acknowledged commit, including future ones.

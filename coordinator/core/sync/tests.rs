@@ -302,7 +302,7 @@ fn a_foreign_standby_list_confirms_no_standby() {
         any: false,
         strict: false,
     };
-    assert_eq!(next(&now), Some(SyncChange::Record(SyncVoters::nobody())));
+    assert_eq!(next(&now), Some(SyncChange::Record(SyncVoters::empty())));
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn the_last_synchronous_standby_stays_a_candidate_in_strict_mode() {
     assert_eq!(next(&barred), Some(SyncChange::Names(RequiredAcks::Forever)));
     // Outside strict mode commits continue, and then only the leader certainly has them.
     let lenient = SyncSituation { strict: false, ..barred };
-    assert_eq!(next(&lenient), Some(SyncChange::Record(SyncVoters::nobody())));
-    let after = SyncSituation { voters: SyncVoters::nobody(), ..lenient };
+    assert_eq!(next(&lenient), Some(SyncChange::Record(SyncVoters::empty())));
+    let after = SyncSituation { voters: SyncVoters::empty(), ..lenient };
     assert_eq!(next(&after), Some(SyncChange::Names(RequiredAcks::Nobody)));
 }

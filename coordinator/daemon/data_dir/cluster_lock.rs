@@ -52,7 +52,7 @@ impl LockAttempt {
             }
             let ended = async {
                 if let Err(error) = dcs.wait_for_lock().await {
-                    tracing::debug!(%error, "the end of another member's turn cannot be waited for");
+                    tracing::debug!(%error, "waiting for the cluster-wide lock of another member failed");
                     tokio::time::sleep(AGAIN).await;
                 }
             };

@@ -184,7 +184,7 @@ async fn tell(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: b
             FILES[0],
             paths.beside(".vanished").display()
         ),
-        Err(error) => format!("what was held open of it could not be saved: {error}"),
+        Err(error) => format!("its open files could not be saved: {error}"),
     };
     let role = if primary { "primary" } else { "replica" };
     tracing::error!(

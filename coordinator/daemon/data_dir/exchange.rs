@@ -103,7 +103,7 @@ pub fn prepare(
 }
 
 /// Exchanges the data directory and the copy. Returns the quarantine entry with the old directory.
-#[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
+#[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
 pub fn exchange(
     removal_permit: RemovalPermit,
     beside: PendingCopy,

@@ -89,7 +89,7 @@ fn look(path: &Path, name: &str) -> QuarantineEntry {
                 () if name == "incoming" => found("incoming", None, Map::new()),
                 () => found(
                     "unknown",
-                    Some("it has no ticket: nothing says what it is; look at it"),
+                    Some("it has no ticket, so its origin is unknown; check its content by hand"),
                     Map::new(),
                 ),
             };
@@ -110,7 +110,7 @@ fn look(path: &Path, name: &str) -> QuarantineEntry {
         }
         Ok(ticket) if ticket.contains_key("doomed") => {
             let problem =
-                "it is being freed, and not whole any more; what an interruption left goes within minutes";
+                "it is being deleted and is incomplete; an interrupted deletion continues within minutes";
             found("purging", Some(problem), ticket)
         }
         Ok(ticket) if ticket.get("done").and_then(Value::as_bool) != Some(true) => {
@@ -124,9 +124,11 @@ fn look(path: &Path, name: &str) -> QuarantineEntry {
         Ok(ticket) if outside(&ticket, path).next().is_some() && !has_data && name.ends_with("-outside") => {
             found("outside", None, ticket)
         }
-        Ok(ticket) if !has_data => {
-            found("damaged", Some("its data are gone, which nothing of ours does: see the audit"), ticket)
-        }
+        Ok(ticket) if !has_data => found(
+            "damaged",
+            Some("its data are gone, and matriarch did not delete them: see the audit"),
+            ticket,
+        ),
         Ok(ticket) if ticket.contains_key("snapshot") => found("snapshot", None, ticket),
         Ok(ticket) => found("retired", None, ticket),
     }

@@ -53,7 +53,7 @@ pub enum DataDirError {
     #[error("{0}")]
     Kept(PurgeObstacle),
     /// The permit has expired.
-    #[error("the warrant for moving {} aside has expired; it is tried again with fresh evidence", path.display())]
+    #[error("the permit for moving {} aside has expired; it is tried again with fresh evidence", path.display())]
     Expired {
         /// The directory of the permit.
         path: PathBuf,

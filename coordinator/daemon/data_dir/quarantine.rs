@@ -101,7 +101,7 @@ pub(super) struct PlannedMove {
 
 /// Moves the data directory into the quarantine. The ticket contains the old paths, so it can be
 /// restored.
-#[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
+#[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
 pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError> {
     removal_permit.still_holds()?;
     let data_dir = &removal_permit.paths.data_dir;

@@ -46,7 +46,7 @@ fn steps(
 }
 
 /// Exchanges the data directory and the entry. Returns the new entry with the old data directory.
-#[allow(clippy::needless_pass_by_value, reason = "a warrant is spent by its use")]
+#[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
 pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathBuf, DataDirError> {
     let _held = lock(entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
     let cluster = removal_permit.evidence.leadership.as_ref().and_then(|found| found.cluster);

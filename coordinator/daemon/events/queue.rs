@@ -1,4 +1,4 @@
-//! What was told already, and the events that were not sent yet. Both are in one file, so they
+//! The state that was reported, and the events that were not sent yet. Both are in one file, so they
 //! always fit together.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -89,7 +89,7 @@ struct UnsentEvent {
     is_sent_now: bool,
 }
 
-/// What was told already.
+/// The state that events have reported already.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 struct ReportedState {
     leader: Option<NodeName>,
@@ -470,7 +470,7 @@ mod tests {
         let (mut now, mut tries) = (at(2), 0);
         while let Some((way, event)) = book.due(now).pop() {
             assert_eq!(book.due(now), [], "it is on its way");
-            // A restart of the daemon does not begin to count anew.
+            // A restart of the daemon does not reset the count.
             book = again(&book);
             book.due(now);
             book.sent(way, &event.id, Err("refused".to_owned()), now);

@@ -101,7 +101,7 @@ pub async fn catch_up(
     let waiting = match off_loop(move || unarchived(&looked)).await {
         Ok(waiting) => waiting,
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "correct what it says about pg_wal, and it goes on by itself");
+            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
             return (before, false);
         }
     };
@@ -141,12 +141,12 @@ pub async fn catch_up(
             retries.failed(
                 CATCH_UP,
                 &what,
-                "correct archive_command or its target, and it goes on by itself",
+                "correct archive_command or its target; it is tried again automatically",
             );
             (left, false)
         }
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "correct what it says about pg_wal, and it goes on by itself");
+            retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
             (waiting, false)
         }
     }

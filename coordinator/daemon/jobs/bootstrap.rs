@@ -335,7 +335,7 @@ pub async fn clone(
     match made.await {
         Ok(gain) => Ok(gain),
         Err(error) => {
-            clear_away(context).await.context("and what it left could not be moved to the quarantine")?;
+            clear_away(context).await.context("and its files could not be moved to the quarantine")?;
             Err(error)
         }
     }

@@ -129,7 +129,7 @@ pub async fn replace(
     let turn = turn(context, "restoring the cluster to another time", PATIENCE).await?;
     let aside = with_cluster_lock(context, Some(&turn), exchange(context, with, &turn)).await?;
     tracing::warn!(
-        "the cluster goes on from other data; what was in use until now is whole in {}",
+        "the cluster now uses the restored data; the previous data directory is in {}",
         aside.display()
     );
     let stopped = process::kill_all(&context.settings.paths, KILL).await?;

@@ -174,10 +174,8 @@ const CUT: (&str, &str) =
     ("keep the log of Postgres's starts small", "make room there, or give the file to the user of matriarch");
 const READ: (&str, &str) =
     ("read the quarantine", "give matriarch.quarantine_dir and what is in it to the user of matriarch");
-const RESUME: (&str, &str) = (
-    "finish freeing old data directories",
-    "correct what it says about the quarantine, or remove that folder",
-);
+const RESUME: (&str, &str) =
+    ("finish freeing old data directories", "correct this error of the quarantine, or remove that folder");
 const SPACE: (&str, &str) = (
     "keep matriarch.min_free_space free beside the old data directories",
     "make space, for example with matriarchctl quarantine list and purge",
@@ -271,7 +269,7 @@ fn free(entry: &str) -> String {
 /// its data. A refusal is not written to the audit log, because no operator asked for the deletion.
 async fn outlived(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
     if work::weigh(context, entry).await? != ApprovalLevel::Confirm {
-        anyhow::bail!("only it has some of its data, so two people must agree to lose that");
+        anyhow::bail!("it has unreplicated data, so two people must agree to delete it");
     }
     let data = purge::held(&context.settings.node.matriarch.quarantine_dir.join(entry));
     let why = match retention {

@@ -175,7 +175,7 @@ async fn snapshot(
         }
         Err(error) if own.rewind == RewindPolicy::Snapshot => anyhow::bail!(
             "the data directory stays as it is: matriarch.rewind asks for a snapshot before anything is written over, and {error}. \
-             Write matriarch.snapshot_command, or matriarch.rewind: capsule if the copy of the log is enough"
+             Write matriarch.snapshot_command, or matriarch.rewind: capsule if a copy of the WAL is enough"
         ),
         Err(error @ SnapshotError::NoDriver(_)) => {
             tracing::debug!("{error}");
@@ -407,7 +407,7 @@ pub enum RewindError {
         tail: String,
     },
     /// The proof that Postgres has stopped belongs to another directory.
-    #[error("the proof that Postgres has stopped is of {0}")]
+    #[error("the check that Postgres has stopped was for {0}")]
     WrongProof(String),
 }
 

@@ -324,9 +324,9 @@ fn line(because: &Reason, me: &NodeName, standby_cluster: bool) -> String {
 /// Names of the lasting states.
 const ROLE: &str = "serve as the leader or as a replica";
 
-const REMEMBER: &str = "save what it must know after a restart";
+const REMEMBER: &str = "save its state for the next start";
 
-const RECALL: &str = "read what it knew before the restart";
+const RECALL: &str = "read the state that it saved before the restart";
 
 /// What to do if the saved memory cannot be read.
 pub(crate) const UNREADABLE: &str =
@@ -447,12 +447,12 @@ impl Node {
 fn way_out(task: &Task) -> &'static str {
     match task {
         Task::Rewind { .. } | Task::Clone { .. } | Task::Reclone { .. } | Task::Restore => {
-            "correct the cause, and it goes on by itself; matriarchctl reinit makes a new copy"
+            "correct the cause; it is tried again automatically; matriarchctl reinit makes a new copy"
         }
         Task::Initdb | Task::FirstStart { .. } | Task::CloneRemote => {
             "correct the cause in the section bootstrap or on this host, and start the daemon again"
         }
-        _ => "correct what Postgres's log says, and it goes on by itself",
+        _ => "correct what Postgres's log says; it is tried again automatically",
     }
 }
 

@@ -41,7 +41,7 @@ impl Node {
                 if self.decisions.log_limit.news("step", &said, now) {
                     tracing::warn!("{said}");
                 }
-                self.retries.failed(STEPS, &said, "correct the cause, and it goes on by itself");
+                self.retries.failed(STEPS, &said, "correct the cause; it is tried again automatically");
                 return;
             }
         }

@@ -146,8 +146,7 @@ async fn one(settings: &Settings, change: &SlotChange) -> Result<(), QueryError>
 /// The longest pause between two tries.
 const LONGEST: Duration = Duration::from_secs(60);
 /// What the operator can do.
-const WAY_OUT: &str = "correct the cause on this server (the plugin, the database or max_replication_slots), or the settings (slots), and \
-                       it goes on by itself";
+const WAY_OUT: &str = "correct the cause on this server (the plugin, the database or max_replication_slots), or the settings (slots); it is tried again automatically";
 
 /// The changes that failed last time. Clones are the same list.
 #[derive(Debug, Clone, Default)]

@@ -362,7 +362,7 @@ impl Node {
                     now + now.since(self.config.reloaded_at).clamp(SETTLE, PENDING);
             }
             Err(error) => {
-                let way_out = "correct what Postgres says, and it goes on by itself";
+                let way_out = "correct what Postgres says; it is tried again automatically";
                 if self.retries.failed_with_new_cause(PENDING_RESTARTS, &error, way_out) {
                     tracing::warn!("pending restarts cannot be read: {error}");
                 }
@@ -389,11 +389,7 @@ impl Node {
                     if self.decisions.log_limit.news("fit", &said, now) {
                         tracing::warn!("{said}");
                     }
-                    self.retries.failed(
-                        FIT,
-                        &error,
-                        "correct what it says about this host's Postgres (bin_dir)",
-                    );
+                    self.retries.failed(FIT, &error, "correct this error of this host's Postgres (bin_dir)");
                     return;
                 }
             }

@@ -141,7 +141,7 @@ impl Node {
                 self.postgres.foreign_senders.ended += 1;
                 tracing::warn!(
                     "ending the replication connection of process {pid}: it calls itself {} but does not use that member's slot \
-                     (from {}, as {}, for {lived:?}); what it acknowledged meanwhile was no acknowledgement of the member's",
+                     (from {}, as {}, for {lived:?}); commits that it acknowledged meanwhile may be missing on the member",
                     sender.application_name,
                     sender.client_addr.as_deref().unwrap_or("a local socket"),
                     sender.usename.as_deref().unwrap_or("an unknown role"),

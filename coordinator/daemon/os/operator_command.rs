@@ -54,7 +54,7 @@ pub async fn before_stop(line: Option<&str>, deadline: Duration) {
         Err(error) => Err(error),
     };
     if let Err(error) = ended {
-        tracing::warn!("Postgres is stopped all the same: {error:#}");
+        tracing::warn!("Postgres is stopped anyway: {error:#}");
     }
 }
 

@@ -43,7 +43,7 @@ struct WatchedLeader {
     postgres: (String, u16),
 }
 
-/// What became of a connection.
+/// The result of a connection attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConnectionResult {
     Open,

@@ -38,7 +38,7 @@ const ASK: Duration = Duration::from_millis(20);
 /// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s).
 const LOGIN: &str = "0.1";
 
-/// One PgBouncer, and what it was told.
+/// One PgBouncer, and the commands that it has received.
 pub struct PgBouncerLink {
     config: PgBouncerConfig,
     address: Address,

@@ -47,8 +47,6 @@ struct MemoryStoreState {
     log: Vec<(i64, WatchEvent)>,
     /// Events up to this revision were deleted.
     compacted: i64,
-    /// Number of times that all open watches were cancelled.
-    cuts: u64,
 }
 
 struct InMemoryLease {
@@ -74,7 +72,6 @@ impl MemoryStore {
             last_lease: 0,
             log: Vec::new(),
             compacted: 0,
-            cuts: 0,
         };
         Self { world: Arc::new(Mutex::new(world)), changed: watch::Sender::new(()) }
     }
@@ -109,12 +106,6 @@ impl MemoryStore {
         let mut world = self.world();
         world.compacted = world.revision;
         world.log.clear();
-    }
-
-    /// Cancels all open watches.
-    pub fn cut_watches(&self) {
-        self.world().cuts += 1;
-        self.changed.send_replace(());
     }
 
     fn write(&self, writes: &[Write]) {
@@ -263,9 +254,7 @@ impl Store for MemoryStore {
 
     async fn watch(&self, prefix: &str, from: Revision, _: Timeouts) -> Result<BackendWatch, StoreError> {
         let changed = self.changed.subscribe();
-        let cuts = self.world().cuts;
-        let watch =
-            MemoryWatch { memory: self.clone(), prefix: prefix.to_owned(), from: from.0, changed, cuts };
+        let watch = MemoryWatch { memory: self.clone(), prefix: prefix.to_owned(), from: from.0, changed };
         Ok(watch.into())
     }
 }
@@ -277,7 +266,6 @@ pub(crate) struct MemoryWatch {
     /// The next revision to deliver.
     from: i64,
     changed: watch::Receiver<()>,
-    cuts: u64,
 }
 
 impl MemoryWatch {
@@ -296,9 +284,6 @@ impl MemoryWatch {
     /// Returns the new events, or how long to wait for the next lease to expire.
     fn ready(&mut self) -> Result<Result<WatchBatch, Duration>, StoreError> {
         let world = self.memory.world();
-        if world.cuts != self.cuts {
-            return Err(StoreError::Unreachable("the watch was cancelled".to_owned()));
-        }
         if self.from <= world.compacted && self.from <= world.revision {
             return Err(StoreError::Gap(format!("revision {} is compacted", self.from)));
         }

@@ -58,7 +58,7 @@ impl<'a> TopReader<'a> {
     pub async fn read(&mut self) -> anyhow::Result<TopSnapshot> {
         let seen = self.access.look().await?;
         let told = prompt::keep_notes(true);
-        // A note is told once, and is valid until the store answers again.
+        // A note is shown once, and is valid until the store answers again.
         if seen.history().is_some() {
             self.notes.clear();
         }

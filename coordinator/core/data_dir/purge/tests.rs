@@ -159,7 +159,7 @@ fn the_directory_stays_if_one_check_fails() {
         (lead(|found| found.leader = name("n3")), RemovalRefusal::HistoryUnknown.into()),
         (with(|p| p.content = None), RemovalRefusal::HistoryUnknown.into()),
         (held(|content| content.leaders = None), RemovalRefusal::HistoryUnknown.into()),
-        (held(|content| content.at = seconds(1)), stale("the look at what it holds")),
+        (held(|content| content.at = seconds(1)), stale("the check of its content")),
         (
             held(|content| content.leaders.as_mut().expect("there").at = seconds(1)),
             stale("the leader's history"),

@@ -116,7 +116,9 @@ pub async fn take(
             continue;
         }
         if stopped.data_dir() != subject.paths.data_dir {
-            return Err(failed(driver)(anyhow::anyhow!("the proof that Postgres has stopped is of another")));
+            return Err(failed(driver)(anyhow::anyhow!(
+                "the check that Postgres has stopped was for another data directory"
+            )));
         }
         let of = subject.clone();
         let known = off_loop(move || known(&of)).await.map_err(|error| failed(driver)(error.into()))?;

@@ -262,7 +262,7 @@ fn greet(report: &FencerReport) {
     let lacks: Vec<_> = lacks.iter().filter(|(has, _)| !has).map(|(_, what)| *what).collect();
     let lacks = match lacks.is_empty() {
         true => String::new(),
-        false => format!(", without what it was not permitted: {}", lacks.join(", ")),
+        false => format!(", without these permissions: {}", lacks.join(", ")),
     };
     tracing::info!("matriarch-fencer is there (process {}){lacks}", report.pid);
 }

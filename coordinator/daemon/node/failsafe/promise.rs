@@ -37,7 +37,7 @@ pub struct Promises {
     writing: tokio::sync::Mutex<()>,
 }
 
-/// What this node has said to leaders and candidates.
+/// The promise and the vote that this node has given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PromiseState {
     promise: Option<StoredPromise>,
@@ -132,10 +132,10 @@ pub enum PromiseRefusal {
     #[error("it lets {0} go on without the store")]
     Bound(NodeName),
     /// The file with the promises is lost.
-    #[error("it may have lost an earlier promise, and says nothing for a moment")]
+    #[error("it may have lost an earlier promise, and gives none for a moment")]
     Forgot,
     /// The promise could not be written to disk.
-    #[error("the promise could not be written down")]
+    #[error("the promise could not be saved")]
     Disk,
 }
 
@@ -197,7 +197,7 @@ impl Promises {
         let state = match std::fs::read(&file) {
             Ok(text) => read(&text, &boot).unwrap_or_else(|| {
                 tracing::error!(
-                    "{} cannot be read: this node does not take the lead for as long as it may have promised",
+                    "{} cannot be read: this node does not become leader until a possible earlier promise has ended",
                     file.display()
                 );
                 unreadable(me, ttl)

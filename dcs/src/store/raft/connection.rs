@@ -57,8 +57,7 @@ pub(crate) enum LinkError {
     )]
     Version(u32),
     #[error(
-        "it belongs to another embedded store ({theirs:x}) than this member ({ours:x}); the two were founded apart and are never \
-         joined: if one is a mistake, stop its members and move their data_dir away"
+        "it belongs to another embedded store ({theirs:x}) than this member ({ours:x}); the two were created separately and cannot be merged: if one is a mistake, stop its members and move their data_dir away"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(

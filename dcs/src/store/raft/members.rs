@@ -74,7 +74,7 @@ impl RaftNode {
         for member in missed {
             let voters = self.conf.voters.len();
             let text = format!(
-                "{member} is a voter of the embedded store and has been silent for more than a minute. It counts all the same: {} of \
+                "{member} is a voter of the embedded store and has been silent for more than a minute. It still counts: {} of \
                  {voters} voters are needed. Start it, or if it is gone for good, run matriarchctl store remove",
                 voters / 2 + 1
             );
