@@ -253,7 +253,7 @@ fn lag(page: &mut MetricsPage, status: &NodeStatus) {
     let position = status.postgres.server.as_ref().map(|server| &server.position);
     let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
     // A standby that does not stream hears no position from its upstream server. The store has one.
-    let bytes = upstream.or(status.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
+    let bytes = upstream.or(status.store.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
     let committed = replayed_at.as_ref().map(|(_, at)| wall_clock::epoch(wall_clock::now()) - at);
     let seconds = committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0);
     page.gauge("matriarch_replication_lag_bytes", "WAL that this standby has not replayed yet.", bytes);

@@ -92,7 +92,7 @@ impl MemberReport {
     /// Creates the report of this member.
     #[must_use]
     pub fn of(status: &NodeStatus, now: Moment) -> Self {
-        let (read, known) = (&status.statistics, &status.backups);
+        let (read, known) = (&status.postgres.statistics, &status.backups);
         let backups = (known.read_at.is_some() || !known.error.is_empty()).then(|| {
             let mut last = BackupCatalog::clone(known);
             last.backups.drain(..last.backups.len().saturating_sub(BACKUPS));
@@ -104,13 +104,13 @@ impl MemberReport {
             because: status.why.because.clone(),
             obstacles: obstacles.collect(),
             retrying: status.retrying.clone(),
-            writable: status.writable,
+            writable: status.postgres.writable,
             failsafe: health::failsafe_is_active(status, now),
             warnings: warnings(status),
             connections: (read.connections, read.connections_max),
             disks: read.disks.clone(),
             slots: read.slots.clone(),
-            logical_slots: status.logical_slots.clone().unwrap_or_default(),
+            logical_slots: status.replication.logical_slots.clone().unwrap_or_default(),
             backups,
         }
     }
@@ -132,10 +132,10 @@ impl MemberReport {
 /// Returns what is wrong on this member, each with the page by symptom that helps. The limits are
 /// those of the alerts.
 fn warnings(status: &NodeStatus) -> Vec<String> {
-    let (name, read) = (&status.name, &status.statistics);
+    let (name, read) = (&status.name, &status.postgres.statistics);
     let mut list = Vec::new();
     let fullest = read.disks.values().copied().fold(0.0, f64::max);
-    if status.no_room {
+    if status.postgres.disk_full {
         list.push(format!("The disk of {name} is full. See the page: The disk fills."));
     } else if fullest > 0.8 {
         list.push(format!(
@@ -155,7 +155,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             "{used} of {possible} connections to {name} are in use. See the page: Connections are exhausted."
         ));
     }
-    let position = status.server.as_ref().map(|server| &server.position);
+    let position = status.postgres.server.as_ref().map(|server| &server.position);
     if matches!(position, Some(WalPosition::Standby { paused: true, .. })) {
         list.push(format!(
             "The replay of WAL on {name} is paused. See the page: A replica is behind, or gone."

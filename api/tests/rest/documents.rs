@@ -263,10 +263,10 @@ fn value(page: &str, name: &str) -> String {
 
 #[test]
 fn a_replica_that_does_not_stream_has_a_lag() {
-    let mut status = NodeStatus { optime: Some(Lsn(50_331_744 + 700)), ..replica(NOW) };
+    let mut status = changed(replica(NOW), |s| s.store.optime = Some(Lsn(50_331_744 + 700)));
     assert_eq!(value(&metrics::page(&status, None, 0, NOW), "matriarch_replication_lag_bytes"), "0");
     if let Some(api::status::WalPosition::Standby { upstream, .. }) =
-        status.server.as_mut().map(|server| &mut server.position)
+        status.postgres.server.as_mut().map(|server| &mut server.position)
     {
         *upstream = None;
     }
@@ -276,8 +276,11 @@ fn a_replica_that_does_not_stream_has_a_lag() {
 #[test]
 fn a_report_warns_only_above_the_limits() {
     let warnings = |read: Statistics| {
-        api::overview::MemberReport::of(&NodeStatus { statistics: Arc::new(read), ..primary(NOW) }, NOW)
-            .warnings
+        api::overview::MemberReport::of(
+            &changed(primary(NOW), |s| s.postgres.statistics = Arc::new(read)),
+            NOW,
+        )
+        .warnings
     };
     let read = |connections: u64, disk: f64, end: u64| Statistics {
         connections,

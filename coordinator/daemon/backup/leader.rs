@@ -191,7 +191,7 @@ impl LeaderWork<'_> {
                 if self.retries.failed_with_new_cause(
                     GAPS,
                     &format!("{error:#}"),
-                    "repair the storage, and it goes on by itself",
+                    "repair the storage; it is tried again automatically",
                 ) {
                     tracing::warn!("the archive may have gaps: {error:#}");
                 }
@@ -211,7 +211,7 @@ impl LeaderWork<'_> {
 /// Returns what a restore must know about this cluster.
 pub(super) fn source(context: &JobContext, present: &Ancestry) -> anyhow::Result<SourceCluster> {
     let session = context.session.as_ref().context("Postgres does not answer")?;
-    let used = context.view.timeline().max(context.view.claim).max(Timeline(present.timeline));
+    let used = context.view.timeline().max(context.view.claim.timeline).max(Timeline(present.timeline));
     Ok(SourceCluster { system_id: session.system_id(), used })
 }
 

@@ -318,9 +318,11 @@ impl BackupWorker {
 async fn clean_up(settings: &Settings, retries: &Retries) {
     match drill::clean_up(settings).await {
         Ok(()) => retries.succeeded(CLEAN_UP),
-        Err(error) => {
-            retries.failed(CLEAN_UP, &format!("{error:#}"), "correct what it says, and it goes on by itself")
-        }
+        Err(error) => retries.failed(
+            CLEAN_UP,
+            &format!("{error:#}"),
+            "correct what it says; it is tried again automatically",
+        ),
     }
 }
 

@@ -50,7 +50,7 @@ impl ScratchServer {
     pub(super) fn new(settings: &Settings, data_dir: PathBuf, port: u16, priority: CpuPriority) -> Self {
         let postgresql = &settings.node.postgresql;
         let host = config::backup_folder(&settings.paths.data_dir).display().to_string();
-        let (database, login) = (postgresql.database.clone(), login(&postgresql.superuser));
+        let (database, login) = (postgresql.database.clone(), login(&postgresql.roles.superuser));
         let paths = Paths { data_dir, config_dir: None, ..settings.paths.clone() };
         Self { paths, address: ConnectTarget { host, port, database, login }, priority }
     }

@@ -80,7 +80,7 @@ impl RecordedLeader {
         let last_row = view.history.as_ref().and_then(|rows| rows.last());
         let next_timeline = last_row.map_or(1, |row| row.timeline.0.saturating_add(1));
         let has_row = last_row.is_none_or(|row| row.leader.as_deref() == Some(self.name.as_str()))
-            && member.timeline == Some(Timeline(next_timeline));
+            && member.wal.timeline == Some(Timeline(next_timeline));
         self.in_history |= runs && (member.role == "standby_leader" || (member.role == "primary" && has_row));
         self.down = if runs { None } else { self.down.or(Some(now)) };
     }
@@ -220,7 +220,7 @@ mod tests {
         last.look(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
         let mut promoted = view(Some(("n2", 2)), &[("n1", "crashed"), ("n2", "running")]);
         let mut look = |view: &mut ClusterView, timeline: u32| {
-            view.members.get_mut(&name("n2")).unwrap().timeline = Some(Timeline(timeline));
+            view.members.get_mut(&name("n2")).unwrap().wal.timeline = Some(Timeline(timeline));
             last.look(view, TTL, at(6));
             last.cause()
         };

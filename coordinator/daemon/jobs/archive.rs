@@ -222,7 +222,7 @@ const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
 pub async fn hide_foreign_timeline(context: &JobContext, conf: &mut Conf) -> io::Result<()> {
     let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
     let command = conf.recovery.as_mut().and_then(|recovery| recovery.get_mut(RESTORE));
-    let (Some(timeline), Some(command)) = (leader.and_then(|leader| leader.timeline), command) else {
+    let (Some(timeline), Some(command)) = (leader.and_then(|leader| leader.wal.timeline), command) else {
         return Ok(());
     };
     let (paths, name) = (&context.settings.paths, format!("{:08X}.history", timeline.0.saturating_add(1)));

@@ -215,12 +215,12 @@ async fn admit(context: &JobContext, mut stopped: watch::Receiver<bool>) -> anyh
     waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
     let control = controldata::read(&there).await?;
     let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
-    ensure!(control.timeline > context.view.timeline().max(context.view.claim), outdated);
+    ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
     let data = there.data_dir.clone();
     let links = off_loop(move || paths::outside_links(&data)).await?;
     ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
     // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
-    let claim = TimelineClaim { after: context.view.claimed, timeline: control.timeline };
+    let claim = TimelineClaim { after: context.view.claim.revision, timeline: control.timeline };
     ensure!(context.lease.claim(claim).await?, outdated);
     let (data, quarantine) = (there.data_dir, settings.node.matriarch.quarantine_dir.clone());
     let (live, note) = (settings.paths.data_dir.clone(), note(settings));

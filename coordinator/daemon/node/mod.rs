@@ -70,7 +70,7 @@ pub struct Node {
     /// Work that runs beside the main loop as long as the daemon.
     pub(crate) background: BackgroundWork,
     /// The connections to other members.
-    pub(crate) members: OtherMembers,
+    pub(crate) members: MemberConnections,
     pub(crate) failsafe: Failsafe,
     pub(crate) publisher: Publisher,
     /// The operator's commands that run when the server changes.
@@ -87,7 +87,7 @@ pub struct BackgroundWork {
 }
 
 /// The connections to other members.
-pub struct OtherMembers {
+pub struct MemberConnections {
     pub(crate) peers: Peers,
     pub(crate) leader_contact: LeaderContact,
 }
@@ -143,7 +143,7 @@ impl Node {
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
         Self {
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),
-            members: OtherMembers {
+            members: MemberConnections {
                 peers: Peers::new(client.clone(), &settings.node.scope, members),
                 leader_contact,
             },

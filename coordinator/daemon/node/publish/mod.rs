@@ -16,7 +16,7 @@ use api::{MATRIARCH_VERSION, PATRONI_VERSION, wall_clock};
 use config::{NodeName, SynchronousMode};
 use coordinator::tags::slot_name;
 use coordinator::{DataDirState, Obstacle, ProcessState, StopIntent, Task};
-use dcs::{ClusterView, Member, Moment, StoreSession};
+use dcs::{ClusterView, Member, MemberDataDir, MemberRestart, Moment, StoreSession};
 use tokio::sync::watch;
 
 use crate::events::Events;
@@ -160,28 +160,27 @@ impl Node {
             },
             last_cycle: now,
             why: self.why(obstacles, &view),
-            guard: self.lease.flags.fence.guard(),
-            store_full: self.publisher.writes.full,
-            silent_voters: self.store.connection.silent_voters(),
-            no_room: self.postgres.instance.disk().is_full(),
-            restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
-            low_settings: matches!(
-                obstacles.get(&self.config.settings.node.name),
-                Some(Some(Obstacle::LowSettings))
-            ),
-            withheld: withheld(obstacles, &self.config.settings.node.name),
-            untested: self.smoke_test.untested(),
-            copying: self.jobs.progress().to_string(),
-            copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
-            strangers: self.postgres.foreign_senders,
-            logical_slots: look.as_ref().and_then(|(_, look)| logical_slots(look)),
+            failover: FailoverStatus {
+                fencer: self.lease.flags.fence.guard(),
+                restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
+                low_settings: matches!(
+                    obstacles.get(&self.config.settings.node.name),
+                    Some(Some(Obstacle::LowSettings))
+                ),
+                withheld: withheld(obstacles, &self.config.settings.node.name),
+                failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
+                watchdog_failed: self.lease.flags.fence.unwatched().is_some()
+                    || self.lease.flags.fence.without_firewall().is_some(),
+                cut_off: self.members.leader_contact.cut_off,
+                silent_leader_epoch: self.silent_leader_epoch(&view),
+            },
             retrying: self.retrying(now),
             backups: self.postgres.backups.state(),
         }
     }
 
     /// Builds the part of the status that describes the store.
-    fn store_status(&self, lease: &LeaseState, view: &dcs::ClusterView, now: Moment) -> StoreStatus {
+    fn store_status(&self, lease: &LeaseState, view: &ClusterView, now: Moment) -> StoreStatus {
         let watched = self.store.watched.borrow();
         // An idle store sends no changes, but it renews the lease.
         let renewed = lease.session.as_ref().filter(|_| watched.reachable).map(StoreSession::renewed);
@@ -206,13 +205,13 @@ impl Node {
             self.publisher.writes.why.since =
                 u64::try_from(wall_clock::now().as_second()).unwrap_or_default();
         }
-        let unlisted = self.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
+        let unlisted = self.members.peers.addresses().keys().filter(|name| !view.members.contains_key(*name));
         let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
         let (missing, former) = unlisted.cloned().partition(has_slot);
         LastDecision {
             missing,
             former,
-            since: self.publisher.writes.why_since,
+            since: self.publisher.writes.why.since,
             because,
             steps: self
                 .decisions
