@@ -235,7 +235,9 @@ fn named(file: &str) -> Vec<String> {
 #[test]
 fn dashboard_and_alerts_name_metrics_that_exist() {
     let read = Arc::new(Statistics { connections_max: 1, ..Statistics::default() });
-    let backups = Arc::new(BackupCatalog { read_at: Some(1), ..BackupCatalog::default() });
+    let (drill, next_drill_at) = (Some(api::backups::DrillResult::default()), Some(1));
+    let backups =
+        Arc::new(BackupCatalog { read_at: Some(1), drill, next_drill_at, ..BackupCatalog::default() });
     let leader = metrics::page(
         &changed(primary(NOW), |s| {
             s.backups = backups;

@@ -52,7 +52,9 @@ impl Screen {
 
     fn show(&mut self, state: &mut TopState) -> anyhow::Result<()> {
         match self {
-            Self::Terminal(terminal) => drop(terminal.draw(|frame| draw::draw(state, frame, Moment::now()))?),
+            Self::Terminal(terminal) => {
+                terminal.draw(|frame| draw::draw(state, frame, Moment::now()))?;
+            }
             Self::Batch(last) => {
                 let asked =
                     |name: &str| std::env::var(name).ok()?.parse::<u16>().ok().map(|size| size.clamp(1, 500));
