@@ -140,7 +140,7 @@ impl World {
                 self.wake(name);
             }
             ("torn", []) if self.nodes[name].server.standby.streaming => {
-                self.node(name).server.disk.torn_wal = true
+                self.node(name).server.disk.torn_wal = true;
             }
             ("torn", []) => return Err("it does not stream".into()),
             ("linger", []) => self.node(name).server.faults.silent_standby = true,

@@ -73,7 +73,7 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
                 assert_eq!(restored(&cluster, &["--to", &later], &format!("table later{round}")).await, "7");
             }
             ("restore", _) => {
-                assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, round.to_string())
+                assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, round.to_string());
             }
             ("full", _) => drop(done(&cluster, &["backup", "run"]).await),
             _ => drop(done(&cluster, &["backup", "drill"]).await),

@@ -87,7 +87,7 @@ impl LeaderWork<'_> {
     ) -> anyhow::Result<Vec<String>> {
         let progress = |percent| {
             change(self.state, |state| {
-                state.running.iter_mut().for_each(|running| running.percent = Some(percent))
+                state.running.iter_mut().for_each(|running| running.percent = Some(percent));
             });
         };
         match work {
@@ -157,7 +157,7 @@ impl LeaderWork<'_> {
         }
         self.knowledge.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
         change(state, |state| {
-            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(now()))
+            (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(now()));
         });
         self.show_next_drill();
         Ok(timelines)
@@ -165,7 +165,7 @@ impl LeaderWork<'_> {
 
     fn show_next_drill(&self) {
         change(self.state, |state| {
-            state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now())
+            state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now());
         });
     }
 

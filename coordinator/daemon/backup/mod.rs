@@ -145,7 +145,7 @@ impl BackupWorker {
         self.working.abort_all();
         self.knowledge.send_modify(|knowledge| knowledge.timelines = None);
         change(&self.state, |state| {
-            (state.running, state.read_at, state.error) = (None, None, String::new())
+            (state.running, state.read_at, state.error) = (None, None, String::new());
         });
         (self.requested, self.due) = (None, Moment::now());
     }

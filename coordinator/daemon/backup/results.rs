@@ -35,7 +35,7 @@ pub(super) async fn synchronize(context: &JobContext, state: &SharedBackups) -> 
     };
     let BackupResults { verified, drill, good_drill_at } = newest.clone();
     change(state, |state| {
-        (state.verified, state.drill, state.good_drill_at) = (verified, drill, good_drill_at)
+        (state.verified, state.drill, state.good_drill_at) = (verified, drill, good_drill_at);
     });
     if newest == stored {
         return Ok(());

@@ -41,7 +41,7 @@ pub(crate) fn view<'a>(
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
             Some(RecordKey::Claim) => {
-                (view.claim.timeline, view.claim.revision) = (claim(value), Revision(record.modified))
+                (view.claim.timeline, view.claim.revision) = (claim(value), Revision(record.modified));
             }
             Some(RecordKey::Unprotected) => view.protection.unprotected = Some(value.to_owned()),
             Some(RecordKey::Secret) => {
@@ -63,11 +63,11 @@ pub(crate) fn view<'a>(
             Some(RecordKey::OptimeLeader) => legacy_status = Some(status(value)),
             Some(RecordKey::History) => view.history = Some(history(value)),
             Some(RecordKey::Failover) => {
-                view.failover = failover(value).map(|asked| versioned(asked, record))
+                view.failover = failover(value).map(|asked| versioned(asked, record));
             }
             Some(RecordKey::Sync) => view.sync = Some(versioned(sync(value), record)),
             Some(RecordKey::Voters) => {
-                (view.failsafe.voters, voters_at) = (voters(value), Revision(record.modified))
+                (view.failsafe.voters, voters_at) = (voters(value), Revision(record.modified));
             }
             Some(RecordKey::Failsafe) => {
                 (view.failsafe.members, view.failsafe.revision) =

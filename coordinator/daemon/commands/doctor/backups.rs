@@ -32,7 +32,7 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
         let name = file.display();
         match std::fs::File::open(file).and_then(|file| file.metadata()) {
             Err(error) => {
-                findings.push(problem(format!("{name} cannot be read ({error}): put the keys there")))
+                findings.push(problem(format!("{name} cannot be read ({error}): put the keys there")));
             }
             Ok(found) if found.permissions().mode() & 0o007 != 0 => {
                 findings

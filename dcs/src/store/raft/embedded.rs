@@ -336,7 +336,7 @@ async fn drive(
     while log.identity.cluster == 0 {
         match tokio::time::timeout(Duration::from_millis(50), inputs.recv()).await {
             Ok(Some(RaftInput::Formed { cluster, founders })) => {
-                form(&transport, &mut log, cluster, founders)?
+                form(&transport, &mut log, cluster, founders)?;
             }
             Ok(Some(RaftInput::Request { request, asker, end, reply })) => {
                 waiting.push((request, asker, end, reply));
