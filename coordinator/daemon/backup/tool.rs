@@ -38,8 +38,8 @@ impl CpuPriority {
 
 /// The tool that reads and writes the repository.
 pub(super) enum BackupTool {
-    PgBackRest(PgBackRest),
-    Commands(CommandTool),
+    PgBackRest(Box<PgBackRest>),
+    Commands(Box<CommandTool>),
 }
 
 impl BackupTool {
@@ -52,8 +52,8 @@ impl BackupTool {
         let made = off_loop(move || super::scratch::private_directory(&folder)).await;
         made.context("creating the folder for the settings of the backups")?;
         Ok(match &backup.commands {
-            Some(commands) => Self::Commands(CommandTool::new(settings, backup, commands)),
-            None => Self::PgBackRest(PgBackRest::prepare(settings, backup).await?),
+            Some(commands) => Self::Commands(Box::new(CommandTool::new(settings, backup, commands))),
+            None => Self::PgBackRest(Box::new(PgBackRest::prepare(settings, backup).await?)),
         })
     }
 
