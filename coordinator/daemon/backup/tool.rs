@@ -37,6 +37,7 @@ impl CpuPriority {
 }
 
 /// The tool that reads and writes the repository.
+#[allow(clippy::large_enum_variant, reason = "only one or two exist at a time")]
 pub(super) enum BackupTool {
     PgBackRest(Box<PgBackRest>),
     Commands(Box<CommandTool>),
