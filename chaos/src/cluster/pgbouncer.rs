@@ -61,6 +61,13 @@ pub fn section(cluster: &Cluster, consoles: &[SocketAddr]) -> Value {
     })
 }
 
+/// The SCRAM secret of the role `postgres`, if the cluster has a leader. With a plain password,
+/// PgBouncer computes the secret again for each login, and serves no other client meanwhile.
+async fn scram_secret(cluster: &Cluster) -> Option<String> {
+    let sql = "select rolpassword from pg_authid where rolname = 'postgres' and rolpassword like 'SCRAM%'";
+    cluster.leader().await?.cell(sql).await.ok()
+}
+
 impl PgBouncer {
     /// Starts PgBouncer number 0 to 9 of this cluster. It leads to the first node, or where the file
     /// `include` says. `settings` are further lines of its configuration.
@@ -77,7 +84,8 @@ impl PgBouncer {
         let (dir, user) = (directory(cluster), RunAs::choose()?);
         std::fs::create_dir_all(&dir)?;
         let (console, password) = CONSOLE_LOGIN;
-        let users = format!("\"{console}\" \"{password}\"\n\"postgres\" \"{SUPERUSER_PASSWORD}\"\n");
+        let secret = scram_secret(cluster).await.unwrap_or_else(|| SUPERUSER_PASSWORD.to_owned());
+        let users = format!("\"{console}\" \"{password}\"\n\"postgres\" \"{secret}\"\n");
         std::fs::write(dir.join("users"), users)?;
         let address = match cluster.net().kind() {
             HostKind::Plain => SocketAddr::from((cluster.net().address(20 + number), POSTGRES)),

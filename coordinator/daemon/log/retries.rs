@@ -170,7 +170,9 @@ pub fn gist(failure: &str) -> String {
     let is_summary =
         why.ends_with("contains errors") || why.contains("could not load ") && why.ends_with(".conf");
     let before = rest.lines().take_while(|line| is_summary && !line.contains(why));
-    match before.filter_map(|line| line.split_once("LOG:")).last() {
+    let next = rest.lines().skip_while(|line| !line.contains(why)).nth(1);
+    let detail = next.and_then(|line| line.split_once("DETAIL:"));
+    match before.filter_map(|line| line.split_once("LOG:")).last().or(detail) {
         Some((_, cause)) => format!("{first} {why}: {}", cause.trim()),
         None => format!("{first} {why}"),
     }
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_a_configuration_file_is_told_with_its_cause() {
+    fn an_error_of_postgres_is_told_with_its_cause() {
         let told = |cause: &str, fatal: &str| {
             gist(&format!(
                 "ended:\n[7] LOG:  starting\n[7] LOG:  {cause}\n[7] FATAL:  {fatal}\n[7] LOG:  shut down"
@@ -204,6 +206,7 @@ mod tests {
             assert_eq!(told("no such file", fatal), format!("ended: FATAL:  {fatal}: no such file"));
         }
         assert_eq!(told("listening", "no room"), "ended: FATAL:  no room");
+        assert_eq!(told("listening", "wrong files\n[7] DETAIL:  of 15"), "ended: FATAL:  wrong files: of 15");
     }
 
     #[test]
