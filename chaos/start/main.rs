@@ -14,6 +14,9 @@ use packages::RequiredProgram;
 
 /// The space that the build and the demo take, in MB.
 const SPACE: u64 = 3000;
+/// The programs that the demo runs.
+const PROGRAMS: [&str; 5] =
+    ["matriarch", "matriarchctl", "matriarch-fencer", "matriarch-guard", "matriarch-chaos"];
 
 fn main() -> ExitCode {
     let error = match ready() {
@@ -72,18 +75,30 @@ fn cargo() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
-/// Replaces this process with the demo. Returns only on an error.
+/// Builds the programs, and replaces this process with the demo. Returns only on an error.
 fn demo() -> io::Error {
     eprintln!("building matriarch: the first time this takes some minutes ...");
-    let mut command = cargo();
-    command.args(["run", "--bin", "matriarch-chaos", "--", "demo"]).args(std::env::args_os().skip(1));
+    // One build for all programs keeps all cores busy.
+    let mut build = cargo();
+    build.args(["build", "--workspace"]).args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
     // Cargo sets these variables for one package. Build scripts would notice them and run again.
     for (name, _) in std::env::vars_os() {
         if name.as_encoded_bytes().starts_with(b"CARGO_PKG_")
             || name.as_encoded_bytes().starts_with(b"CARGO_MANIFEST_")
         {
-            command.env_remove(name);
+            build.env_remove(name);
         }
     }
-    command.exec()
+    match (build.status(), std::env::current_exe()) {
+        (Ok(built), Ok(own)) if built.success() => {
+            // The first fsync of Postgres must not wait for the files of the build. The demo also runs without it.
+            let _ = Command::new("sync").arg("-f").arg(&own).status();
+            Command::new(own.with_file_name("matriarch-chaos"))
+                .arg("demo")
+                .args(std::env::args_os().skip(1))
+                .exec()
+        }
+        (Err(error), _) | (_, Err(error)) => error,
+        _ => io::Error::other("the build has failed: the reason is in the lines above"),
+    }
 }
