@@ -177,10 +177,10 @@ fn reasons(
     body: Option<&Value>,
     obstacles: &Value,
 ) -> Vec<Cell> {
-    // The leader knows the published data of all members. Problems of a host are known only to its
-    // own member.
+    // The member's own answer comes first. With a problem of its host it publishes `nofailover`, and the
+    // leader sees only that.
     let own = body.and_then(|body| body.get("obstacles")?.get(&member.name));
-    let told = [obstacles.get(&member.name), own];
+    let told = [own, obstacles.get(&member.name)];
     let obstacle = match told.into_iter().flatten().find_map(Value::as_str) {
         _ if body.is_none() => SILENT,
         _ if member.leads() => "",

@@ -150,6 +150,7 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     assert_eq!(epoch(&cluster).await, before);
 
     node.stop(PATIENCE).await.unwrap();
+    crate::refused_members::assert_no_flood(&node.log()[from..]);
     put_away(node, "removed");
     ctl(&cluster, &["store", "add", &gone]).await;
     node.start().unwrap();

@@ -22,6 +22,15 @@ fn said_since(node: &ClusterNode, before: &str) -> String {
     node.log().strip_prefix(before).unwrap_or_default().to_owned()
 }
 
+/// Fails if a log has the same line again and again. A refused member tries to connect many times a
+/// second.
+pub fn assert_no_flood(log: &str) {
+    let texts: Vec<&str> = log.lines().filter_map(|line| line.splitn(3, ' ').nth(2)).collect();
+    for text in &texts {
+        assert!(texts.iter().filter(|other| *other == text).count() < 10, "{text} is repeated:\n{log}");
+    }
+}
+
 /// A replica whose configuration matriarchctl does not use.
 async fn victim(cluster: &Cluster) -> &ClusterNode {
     let (_, replicas) = cluster.roles().await.unwrap();
@@ -76,6 +85,7 @@ async fn outside_of(
     wait_outside(cluster, 1).await;
     assert_ne!(node.code("/primary").await, 200);
     node.stop(PATIENCE).await.unwrap();
+    assert_no_flood(&said_since(node, &before));
     mend(node).await;
     node.start().unwrap();
     nothing_is_lost(cluster, workload).await.unwrap();

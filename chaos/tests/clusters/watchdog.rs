@@ -155,6 +155,22 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     let why = format!("watchdog.mode is required, and {} cannot be used: No such file", missing.display());
     cluster.wait_log(barred, &why, PATIENCE).await.unwrap();
     let other = cluster.others(leader).into_iter().find(|node| node.name != barred.name).unwrap();
+    // `why` names the real reason of each member, not the tag that it publishes because of it.
+    let keeps = async |node: &ClusterNode, words: &str| {
+        let shown = until(PATIENCE, words, async || {
+            let rows = cluster.matriarchctl(&["why", "-f", "tsv"]).await?.out;
+            let row = rows.lines().find(|row| row.starts_with(&node.name)).unwrap_or_default();
+            anyhow::ensure!(row.split('\t').nth(4).is_some_and(|cell| cell.contains(words)), "{rows}");
+            Ok(Some(()))
+        });
+        cluster.explain(shown.await).unwrap();
+    };
+    keeps(barred, "watchdog.mode is required").await;
+    for (priority, words) in [(0, "not allowed to promote"), (1, "nothing")] {
+        other.edit(&json!({"tags": {"failover_priority": priority}})).unwrap();
+        other.signal(Signal::HUP);
+        keeps(other, words).await;
+    }
     // A switchover to this node is refused.
     let asked = json!({"leader": leader.name, "candidate": barred.name});
     assert_eq!(leader.send("POST", "/switchover", &asked).await.unwrap().status, 412);

@@ -242,9 +242,8 @@ impl TopState {
     #[must_use]
     pub fn obstacle(&self, member: &ListedMember) -> Option<&str> {
         let told = |by: &str| self.picture.answers.get(by)?.get("obstacles")?.get(&member.name);
-        // The leader knows the published data of all members. Problems of a host are known only to
-        // its own member.
-        let told = [self.leader().and_then(|leader| told(&leader.name)), told(&member.name)];
+        // The member's own answer comes first, because only it knows the problems of its host.
+        let told = [told(&member.name), self.leader().and_then(|leader| told(&leader.name))];
         let text = told.into_iter().flatten().find_map(Value::as_str);
         text.or(told.iter().any(Option::is_some).then_some(""))
     }
