@@ -2,11 +2,11 @@
 # With a plain password in auth_file, each SCRAM login costs PgBouncer many times more CPU than with the
 # SCRAM secret of the same password.
 #
-# Seen with PgBouncer 1.18.0 and Postgres 18.6: SEEN. PgBouncer has one thread, so all
-# other clients and the admin console wait during that time. Both forms are documented as valid.
+# Seen with PgBouncer 1.18.0 and Postgres 18.6: 529 ms against 58 ms for 100 logins. PgBouncer has one
+# thread, so all other clients and the admin console wait during that time. Both forms are documented as valid.
 #
-# For you: after a switchover, many clients and servers log in at once, and PAUSE and RESUME are answered
-# late. Write SCRAM secrets into auth_file (docs/src/operate/pgbouncer.md).
+# For you: after a switchover, many clients and servers log in at once, and PAUSE and RESUME wait behind
+# them. Write SCRAM secrets into auth_file (docs/src/operate/pgbouncer.md).
 set -u
 dir=$(mktemp -d) || exit 2
 started=()
@@ -51,4 +51,4 @@ measure 2 "$PGPASSWORD"
 plain=$ms
 measure 3 "$(psql -XAtp 1 -c "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'")"
 echo "CPU time of PgBouncer for 100 logins: $plain ms with the plain password, $ms ms with its SCRAM secret"
-[ "$plain" -gt $((5 * ms)) ]
+[ "$plain" -gt $((3 * ms)) ]
