@@ -39,6 +39,29 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
     cluster.wait_healthy(PATIENCE).await.unwrap();
 }
 
+/// A frozen daemon that goes on first sees the end of its Postgres, and pauses PgBouncer. It must end
+/// this pause itself: here the other members do not know this PgBouncer.
+#[tokio::test]
+async fn a_daemon_that_was_frozen_leaves_no_pause() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    let mut section = section(&cluster, &[bouncer.address]);
+    section["pause_timeout"] = json!(600);
+    configure(&cluster, &[section], &[&bouncer]).await;
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    for replica in &replicas {
+        replica.edit(&json!({"pgbouncer": null})).unwrap();
+        replica.signal(Signal::HUP);
+    }
+    leader.signal(Signal::STOP);
+    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    leader.signal(Signal::CONT);
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    let resumed =
+        until(PATIENCE, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
+    cluster.explain(resumed.await).unwrap();
+}
+
 /// No other member may lead. The pause ends after `pause_timeout`, and clients go on with the next
 /// primary.
 #[tokio::test]

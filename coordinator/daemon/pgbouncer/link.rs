@@ -49,6 +49,8 @@ pub struct PgBouncerLink {
     /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
     /// they are not paused again for the same reason.
     holds: bool,
+    /// This member began the present pause, because its primary had crashed or was killed.
+    is_crash_pause: bool,
     /// The beginning of the local primary that PgBouncer knows (`PgBouncerState::begun`).
     told: u64,
     /// When PgBouncer got the address of the local primary.
@@ -74,6 +76,7 @@ impl PgBouncerLink {
             retries,
             console: None,
             holds: false,
+            is_crash_pause: false,
             told: 0,
             led: Moment::default(),
             paused: None,
@@ -136,6 +139,7 @@ impl PgBouncerLink {
         if now.must_wait() {
             let is_sure = now.server == LocalServerRole::Soon || now.loss == Some(LeaderLoss::Refused);
             if !self.holds && (is_sure || !self.is_served(&console, state.clone()).await?) {
+                self.is_crash_pause = now.has_crashed && now.server == LocalServerRole::Soon;
                 self.console = Some(self.hold(console).await?);
                 return Ok(());
             }
@@ -262,7 +266,7 @@ impl PgBouncerLink {
         self.restore = delay.map(|delay| (Moment::now() + delay, usual));
         let mut refused = console.run_for_each("RECONNECT", &self.config).await?;
         refused.extend(console.run_for_each("RESUME", &self.config).await?);
-        self.paused = None;
+        (self.paused, self.is_crash_pause) = (None, false);
         if let Some(refused) = refused.first() {
             let about = "correct pgbouncer.databases in the node's file";
             self.warn(&format!("PgBouncer at {}: {refused}: {about}", self.address));
@@ -287,11 +291,27 @@ impl PgBouncerLink {
         now.server == LocalServerRole::Primary && Moment::now().since(self.led) < LOOK
     }
 
+    /// True if this member has paused the clients for its own primary, and another member takes writes.
+    /// A daemon that was frozen sees the end of its server first, and only then the new leader.
+    fn has_paused_too_late(&self, now: &PgBouncerState) -> bool {
+        let seen = self.seen.borrow();
+        let leader =
+            seen.view.as_ref().and_then(|view| view.members.get_key_value(&view.leader.as_ref()?.name));
+        let is_other = |name: &NodeName| now.me.as_ref().is_some_and(|(me, _)| me != name);
+        self.is_crash_pause
+            && now.server == LocalServerRole::Other
+            && now.loss.is_none()
+            && leader.is_some_and(|(name, member)| {
+                is_other(name) && member.takes_writes() && member.state == "running"
+            })
+    }
+
     /// Returns when the present pause must end.
     fn limit(&self, now: &PgBouncerState) -> Option<Moment> {
         let limit = match now.server {
             LocalServerRole::Primary if self.is_new_primary(now) => Duration::ZERO,
             LocalServerRole::Primary => LOOK,
+            _ if self.has_paused_too_late(now) => Duration::ZERO,
             _ => self.config.pause_timeout,
         };
         self.paused.map(|since| since + limit)
@@ -300,7 +320,7 @@ impl PgBouncerLink {
     /// Returns when to look at PgBouncer again.
     fn next_look(&self, now: &PgBouncerState) -> Duration {
         // If clients do not wait yet, PgBouncer still reaches a leader that this member does not.
-        let is_soon = self.is_new_primary(now) || now.must_wait() && !self.holds;
+        let is_soon = self.is_new_primary(now) || self.is_crash_pause || now.must_wait() && !self.holds;
         let limit = self.limit(now).map_or(LOOK, |at| Moment::now().until(at));
         if is_soon { AGAIN } else { limit.clamp(AGAIN, LOOK) }
     }
@@ -318,6 +338,7 @@ impl PgBouncerLink {
         }
         let is_paused = console.is_paused(&self.config).await?;
         self.paused = is_paused.then(|| self.paused.unwrap_or(Moment::now()));
+        self.is_crash_pause &= is_paused;
         let now = state.borrow().clone();
         if self.limit(&now).is_none_or(|at| Moment::now() < at) {
             return Ok(());
@@ -325,12 +346,19 @@ impl PgBouncerLink {
         if now.server == LocalServerRole::Primary {
             tracing::warn!("PgBouncer at {} was paused without a reason: its clients go on", self.address);
         } else {
-            let limit = self.config.pause_timeout;
-            tracing::warn!(
-                "clients of PgBouncer at {} have waited for {limit:?} (pause_timeout): the pause ends. Until a server takes \
+            if self.has_paused_too_late(&now) {
+                tracing::info!(
+                    "another member is the primary now: clients of PgBouncer at {} go on",
+                    self.address
+                );
+            } else {
+                let limit = self.config.pause_timeout;
+                tracing::warn!(
+                    "clients of PgBouncer at {} have waited for {limit:?} (pause_timeout): the pause ends. Until a server takes \
                  writes, they get errors, or wait up to its query_wait_timeout",
-                self.address
-            );
+                    self.address
+                );
+            }
             let leader = leader(&self.seen.borrow());
             if let Some((name, address)) = leader
                 && let Err(error) = self.lead(console, &name, &address).await

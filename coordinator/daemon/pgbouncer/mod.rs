@@ -59,6 +59,8 @@ struct PgBouncerState {
     is_unmanaged: bool,
     /// Process ID of the postmaster that has ended. The next status may still say that it runs.
     ended: Option<u32>,
+    /// The local primary has ended without a planned stop, and has not taken writes since.
+    has_crashed: bool,
 }
 
 impl PgBouncerState {
@@ -74,6 +76,7 @@ impl PgBouncerState {
 
     fn become_server(&mut self, server: LocalServerRole) {
         self.begun += u64::from(server == LocalServerRole::Primary && self.server != server);
+        self.has_crashed &= server != LocalServerRole::Primary;
         self.server = server;
     }
 }
@@ -124,6 +127,7 @@ impl PgBouncers {
                 let consoles = state.config.iter().flat_map(|config| &config.consoles);
                 self.unpaused.send_replace(consoles.map(Address::to_string).collect());
                 state.become_server(LocalServerRole::Soon);
+                state.has_crashed = true;
             }
             ends
         });
