@@ -118,7 +118,9 @@ async fn kill_during_switchovers(victim: Victim) {
     let cluster = CLUSTER.lend().await.unwrap();
     let mut bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     let mut section = section(&cluster, &[bouncer.address]);
-    section["pause_timeout"] = json!(PAUSE.as_secs());
+    // Each test of this cluster needs other settings. After a reload without a change, the leader does not
+    // give the new PgBouncer its address if that is right already.
+    section["pause_timeout"] = json!(PAUSE.as_secs() - victim as u64);
     configure(&cluster, &[section], &[&bouncer]).await;
     let kills = std::env::var("MATRIARCH_CHAOS_KILLS").map_or(1, |count| count.parse().unwrap());
     for _ in 0..kills {
