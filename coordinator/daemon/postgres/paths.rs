@@ -62,7 +62,10 @@ impl Paths {
         let name = self.bin_names.get(name).map_or(name, String::as_str);
         match &self.bin_dir {
             Some(dir) => dir.join(name),
-            None => PathBuf::from(name),
+            None => {
+                let path = std::env::var_os("PATH").unwrap_or_default();
+                beside_server(name, self.server_name(), &path).unwrap_or_else(|| PathBuf::from(name))
+            }
         }
     }
 
@@ -355,6 +358,16 @@ pub fn note_places(paths: &Paths) {
         }
     }
 }
+/// Returns a program beside the real file of the server, if `path` (the value of `PATH`) has only the
+/// server. Distributions link only some programs into `PATH`, and Patroni needs fewer of them.
+fn beside_server(name: &str, server: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
+    let find = |name: &str| std::env::split_paths(path).map(|dir| dir.join(name)).find(|file| file.is_file());
+    if find(name).is_some() {
+        return None;
+    }
+    Some(find(server)?.canonicalize().ok()?.with_file_name(name)).filter(|file| file.is_file())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,6 +378,22 @@ mod tests {
     }
 
     /// P131, P132.
+    #[test]
+    fn a_program_that_is_not_in_the_path_is_found_beside_the_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let (real, linked) = (dir.path().canonicalize().unwrap().join("real"), dir.path().join("linked"));
+        [&real, &linked].iter().for_each(|dir| fs::create_dir(dir).unwrap());
+        for name in ["postgres", "initdb", "pg_verifybackup"] {
+            fs::write(real.join(name), "").unwrap();
+        }
+        for name in ["postgres", "initdb"] {
+            std::os::unix::fs::symlink(real.join(name), linked.join(name)).unwrap();
+        }
+        let found = |name: &str| beside_server(name, "postgres", linked.as_os_str());
+        assert_eq!(found("pg_verifybackup"), Some(real.join("pg_verifybackup")));
+        assert_eq!([found("initdb"), found("pg_other")], [None, None]);
+    }
+
     #[test]
     fn programs_and_files_have_their_configured_places() {
         let mut paths = Paths::new("/srv/pg");
