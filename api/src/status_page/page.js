@@ -237,7 +237,7 @@ function show() {
   table("history", historyRows(), "The leader has never changed.");
   table("slot", slotRows(leader), leader ? "None. They are read once a minute." : "Only a leader that answers knows the slots.");
   showBackups(leader);
-  fill("actions", [...actions(), ...approvals.list.map(approval)], all => all.map(button));
+  showActions([...actions(), ...approvals.list.map(approval)]);
 }
 
 async function update() {
@@ -295,10 +295,20 @@ function approval({ ticket, act, place, object, takes, by }) {
   };
 }
 
-function button(action) {
-  const made = element("button", action.name, { type: "button" });
-  made.addEventListener("click", () => ask(action));
-  return made;
+// Adds and removes only the buttons that have changed. A replaced button would lose the focus, or a click in progress.
+function showActions(list) {
+  const box = byId("actions");
+  const keyOf = action => `${action.name} ${action.body.ticket ?? ""}`;
+  for (const old of [...box.children]) {
+    if (!list.some(action => keyOf(action) === old.dataset.key)) old.remove();
+  }
+  list.forEach((action, index) => {
+    const key = keyOf(action);
+    const button = [...box.children].find(one => one.dataset.key === key) ??
+      element("button", action.name, { type: "button", "data-key": key });
+    button.onclick = () => ask(action);
+    if (box.children[index] !== button) box.insertBefore(button, box.children[index] ?? null);
+  });
 }
 
 function ask(action) {
@@ -337,8 +347,7 @@ async function run(action) {
 function logOut(text) {
   login = null;
   approvals = { list: [], due: 0, warnings: "" };
-  byId("actions").replaceChildren();
-  shown.delete("actions");
+  showActions([]);
   byId("login").hidden = false;
   byId("operate").hidden = true;
   byId("answer").textContent = text;

@@ -24,18 +24,22 @@ def log_in(page, password):
     page.keyboard.press("Enter")
 
 
-def operate(page, button, consequence):
-    """Presses a button and confirms, with the keyboard. The dialog begins on Cancel."""
+def open_dialog(page, button, consequence):
+    """Presses a button with the keyboard. The dialog begins on Cancel."""
     expect(page.get_by_role("button", name=button)).to_be_visible()
     page.get_by_role("button", name=button).press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text(consequence)
     expect(page.get_by_role("button", name="Cancel")).to_be_focused()
+
+
+def confirm(page):
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
 
 
 def done(page, button, consequence):
-    operate(page, button, consequence)
+    open_dialog(page, button, consequence)
+    confirm(page)
     expect(page.locator("#answer")).to_contain_text(button)
     expect(page.locator("#answer")).to_contain_text(": done.")
 
@@ -103,7 +107,10 @@ with sync_playwright() as playwright:
     expect(summary).to_contain_text(f"{first} is the primary and takes writes. 2 of 2 replicas")
     ask("wait until all are healthy")
     done(page, "Restart PostgreSQL", "All its connections end.")
+    page.get_by_role("button", name="Pause").focus()
     ask("request an approval")
+    expect(page.get_by_role("button", name="Approve: unprotect")).to_be_visible()
+    expect(page.get_by_role("button", name="Pause"), "a new button takes the focus from none").to_be_focused()
     done(page, "Pause", "NO replica takes over")
     expect(page.locator("#waiting")).to_contain_text("The cluster is paused")
     done(page, "Approve: unprotect", "alice asked for this.")
@@ -112,9 +119,10 @@ with sync_playwright() as playwright:
     expect(page.locator("#member-rows")).to_contain_text("<img src=x onerror=alert(1)>")
     assert page.locator("img, a[href^=javascript]").count() == 0
 
+    # The dialog is opened first: the page may notice the new password by itself, and remove its buttons.
+    open_dialog(page, "Resume", "a replica takes over")
     ask("change the password")
-    if page.get_by_role("button", name="Resume").is_visible():
-        operate(page, "Resume", "a replica takes over")
+    confirm(page)
     expect(page.locator("#answer")).to_contain_text("Your login is not valid any more")
     expect(page.locator("#user")).to_be_visible()
 
