@@ -166,6 +166,24 @@ async fn a_reload_reads_the_file_again() {
     cluster.explain(applied.await).unwrap();
 }
 
+/// A new daemon beside a running Postgres applies its file, on the leader and on a replica.
+#[tokio::test]
+async fn a_file_that_has_changed_between_two_daemons_is_applied() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    for node in [replicas[0], leader] {
+        let postmaster = node.postmaster();
+        node.edit(&json!({"postgresql": {"parameters": {"temp_buffers": "9MB"}}})).unwrap();
+        let ended = cluster.matriarchctl(&["handover", "demo", &node.name, "--force"]).await.unwrap();
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        node.wait_end(PATIENCE).await.unwrap();
+        node.start().unwrap();
+        cluster.wait_answer(node, "show temp_buffers", "9MB", PATIENCE).await.unwrap();
+        cluster.wait_healthy(PATIENCE).await.unwrap();
+        assert_eq!(node.postmaster(), postmaster);
+    }
+}
+
 /// A new port in the file applies only after a restart. Until then, the old address is used and
 /// published.
 #[tokio::test]

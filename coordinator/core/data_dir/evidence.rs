@@ -247,6 +247,9 @@ pub enum CommitGuarantee {
         /// leader's sync record.
         whole: Option<Timeline>,
     },
+    /// The cluster has left this timeline by `matriarchctl restore`. An operator has agreed that its
+    /// commits leave the cluster, and the quarantine of the leader has them.
+    LeftByRestore,
 }
 
 /// Like proof 3, but this node may be the leader too.

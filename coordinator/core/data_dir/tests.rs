@@ -261,6 +261,8 @@ fn unreplicated_wal_is_removed_only_if_it_was_not_acknowledged() {
     // In asynchronous mode, no commit is promised to be on another server.
     let alone = WalEvidence { promise: CommitGuarantee::Asynchronous, ..former(Some(501)) };
     assert_eq!(judge(&holding(alone)), Ok(()));
+    let restored = WalEvidence { promise: CommitGuarantee::LeftByRestore, ..former(Some(501)) };
+    assert_eq!(judge(&holding(restored)), Ok(()));
     // A rewind has begun: the WAL was checked and copied before.
     let half = WalEvidence {
         is_being_rewound: true,

@@ -83,7 +83,7 @@ pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal>
     let Some(unique) = content.unique() else { return Err(RemovalRefusal::HistoryUnknown) };
     let UnreplicatedWal::Beyond { fork, on } = unique else { return Ok(()) };
     match content.promise {
-        CommitGuarantee::Asynchronous => Ok(()),
+        CommitGuarantee::Asynchronous | CommitGuarantee::LeftByRestore => Ok(()),
         CommitGuarantee::Synchronous { whole: Some(whole) } if on.is_some_and(|on| on >= whole) => Ok(()),
         CommitGuarantee::Synchronous { .. } if loss_is_agreed(evidence) => Ok(()),
         CommitGuarantee::Synchronous { .. } => Err(RemovalRefusal::AtRisk { fork, end: content.end }),

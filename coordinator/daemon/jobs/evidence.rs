@@ -13,7 +13,7 @@ use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster,
 use dcs::{Dcs, Lsn, Moment, Timeline};
 
 use crate::data_dir::{RemovalRequest, RequiredSpace, audit as journal};
-use crate::jobs::JobContext;
+use crate::jobs::{JobContext, point_in_time};
 use crate::jobs::initdb_clone::address;
 use crate::postgres::controldata::{ControlFile, DbState};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
@@ -81,7 +81,7 @@ pub(super) async fn content(
         Ok((UnfinishedWork::Rewind.read(&of)?, switches))
     })
     .await?;
-    let (leaders, promise) = (leaders(context, leader).await?, promise(context, leader).await?);
+    let (leaders, promise) = (leaders(context, leader).await?, promise(context, leader, timeline).await?);
     Ok(WalEvidence {
         at,
         is_being_rewound: mark.is_some_and(|mark| !mark.restored),
@@ -144,11 +144,16 @@ async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lead
 }
 
 /// Returns which standbys a commit waits for now, from the cluster's settings and the leader's sync
-/// record.
-async fn promise(context: &JobContext, leader: &NodeName) -> anyhow::Result<CommitGuarantee> {
+/// record. `timeline` is that of the data directory.
+async fn promise(context: &JobContext, leader: &NodeName, timeline: Timeline) -> anyhow::Result<CommitGuarantee> {
     let cluster = &context.settings.cluster;
     if cluster.synchronous.mode == SynchronousMode::Off || cluster.standby_cluster.is_some() {
         return Ok(CommitGuarantee::Asynchronous);
+    }
+    // If this record cannot be read, the stricter rule below applies.
+    let restores = point_in_time::past_restores(&context.dcs).await.unwrap_or_default();
+    if restores.iter().any(|restore| restore.resumed > 0 && restore.before.timeline == timeline.0) {
+        return Ok(CommitGuarantee::LeftByRestore);
     }
     let view = context.dcs.load().await.context("reading the record of synchronous standbys")?;
     let record = view.sync.map(|sync| sync.value);

@@ -46,12 +46,15 @@ impl Configuration {
         catalog: ParameterCatalog,
         warnings: Vec<config::Problem>,
     ) -> Self {
+        let document = source::cached_document(&settings.paths);
         Self {
-            document: source::cached_document(&settings.paths),
+            // Postgres may run already, and the file of the node may have changed since its start.
+            // Without the settings of the cluster, this waits until the store has them.
+            must_apply: document.is_some(),
+            document,
             settings,
             source,
             warnings,
-            must_apply: false,
             must_reload: false,
             pending_restart: BTreeMap::new(),
             pending_check_at: Moment::default(),

@@ -334,7 +334,8 @@ impl Node {
                 let changed = config::command_settings::differences(before, document).join(", ");
                 tracing::info!("the settings of the cluster have changed: {changed}");
             }
-            self.config.document = Some(document.clone());
+            let is_first = self.config.document.replace(document.clone()).is_none();
+            self.config.must_apply |= is_first;
             if !self.postgres.takeover.is_pending() {
                 source::cache_document(&self.config.settings.paths, &cluster.in_force);
             }

@@ -233,7 +233,9 @@ async fn with_session(
         )),
         Some(_) => found.obstacles.extend(refused_replication(settings).await),
     }
-    if !replicates_over_network(session, &replication.username).await? {
+    if !will_replicate_over_network(settings)
+        && !replicates_over_network(session, &replication.username).await?
+    {
         found.advice.push(format!(
             "no line of pg_hba.conf lets {0} in from other hosts: add \"host replication {0} NETWORK scram-sha-256\" to \
              postgresql.pg_hba, and reload",
@@ -289,6 +291,18 @@ async fn role(session: &PostgresSession, name: &str) -> Result<Option<RoleAttrib
     let is =
         |row: &[Option<String>], at: usize| row.get(at).is_some_and(|value| value.as_deref() == Some("t"));
     Ok(rows.first().map(|row| RoleAttributes { login: is(row, 0), replication: is(row, 1) }))
+}
+
+/// Returns true if the setting `pg_hba` allows replication from another host. The server gets these
+/// lines only after the takeover.
+fn will_replicate_over_network(settings: &Settings) -> bool {
+    let is_remote = |address: &str| !["127.", "::1", "localhost"].iter().any(|own| address.starts_with(own));
+    settings.primary_conf().hba.iter().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [kind, "replication", _, address, .., method] => {
+            kind.starts_with("host") && is_remote(address) && method != "reject"
+        }
+        _ => false,
+    })
 }
 
 async fn replicates_over_network(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
