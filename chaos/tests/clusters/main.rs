@@ -18,7 +18,6 @@ mod backup_faults;
 mod backup_restores;
 mod backup_s3;
 mod backups;
-mod book_commands;
 mod bootstrap;
 mod cgroup;
 mod config;

@@ -1,0 +1,90 @@
+"""Reads the commands of a page of the book, runs them as they stand there, and notes which ones were run."""
+
+import pathlib
+import re
+import subprocess
+import textwrap
+import time
+
+from hosts import Failed, until
+
+SOURCE = pathlib.Path(__file__).resolve().parents[3] / "docs/src"
+BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
+OURS = re.compile(r"(sudo |matriarch(ctl|-chaos)? )")
+# The member still has other work. A person would try again.
+BUSY = re.compile("runs already|already in progress")
+# What the words in capitals stand for, on all pages.
+PLACEHOLDERS = {}
+PLAYED = set()
+
+
+def command_lines(script):
+    """Splits a script into complete commands. One of them can have several lines."""
+    found, lines = [], ""
+    for line in script.splitlines(keepends=True):
+        lines += line
+        if not line.endswith("\\\n") and not subprocess.run(["bash", "-nc", lines], capture_output=True).returncode:
+            found.append(lines.strip())
+            lines = ""
+    return [command for command in found if command and not command.startswith("#")]
+
+
+class Page:
+    def __init__(self, name):
+        self.name, text = name, (SOURCE / name).read_text()
+        self.files = [textwrap.dedent(body) for _, body in BLOCK.findall(text)]
+        scripts = [textwrap.dedent(body) for kind, body in BLOCK.findall(text) if kind == "sh" or OURS.match(body)]
+        # A block with #! is a file, and not typed.
+        self.blocks = [command_lines(script) for script in scripts if not script.startswith("#!")]
+        self.quoted = [" ".join(code.split()) for code in BLOCK.sub("", text).split("`")[1::2]]
+
+    def file(self, words):
+        """The first block that has these words."""
+        return next(text for text in self.files if words in text)
+
+    def block(self, words):
+        """The commands of the first block that has these words."""
+        found = [block for block in self.blocks if words in "\n".join(block)]
+        assert found, f"no block of {self.name} has {words!r}"
+        return found[0]
+
+    def command(self, words):
+        """The shortest command that has these words, in a block or in a sentence."""
+        found = [command for command in sum(self.blocks, self.quoted) if words in command]
+        assert found, f"no command of {self.name} has {words!r}"
+        return min(found, key=len)
+
+    def unplayed(self):
+        """A sentence may name a command without its options. Then a longer one counts."""
+        words = [re.sub(r"^sudo (-u postgres )?| -c \S+\.yml| --user \w+", "", command) + " " for command in PLAYED]
+        named = [command for command in self.quoted if OURS.match(command) and command not in PLAYED]
+        named = [command for command in named if not any(played.startswith(command + " ") for played in words)]
+        return list(dict.fromkeys([command for command in sum(self.blocks, []) if command not in PLAYED] + named))
+
+
+def agree(printed):
+    """Says yes to a confirmation, and takes the default of every other question."""
+    return "y" if printed.endswith("[y/N]: ") else "" if printed.endswith(("]: ", ") : ")) else None
+
+
+def play(host, commands, shows="", typed=agree, user="root", fill={}):
+    """Runs a command, or each of a block. They must succeed, and print `shows`. `fill` replaces example values."""
+    printed = ""
+    for command in [commands] if isinstance(commands, str) else commands:
+        line = command
+        for example, value in [*fill.items(), *PLACEHOLDERS.items()]:
+            line = line.replace(example, value)
+        print(f"{time.strftime('%X')} {user}@{host.name}: {line}")
+
+        def attempt():
+            try:
+                return [host.run(line, typed, user)]
+            except Failed as error:
+                if BUSY.search(str(error)):
+                    raise
+                raise AssertionError(error) from None
+
+        printed += until("the end of other work", attempt)[0]
+        PLAYED.add(command)
+    assert shows in printed, f"{commands} should print {shows!r}:\n{printed}"
+    return printed

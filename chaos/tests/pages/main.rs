@@ -1,0 +1,39 @@
+//! Plays the commands of the pages for operators as they stand there, on hosts with systemd. The
+//! hosts are containers with the files of this machine; `play.py` has the steps.
+
+#![allow(clippy::unwrap_used, reason = "a panic is a failed test, in its helpers too")]
+
+use std::path::Path;
+use std::process::Command;
+
+use chaos::cluster::packages::{self, RequiredProgram};
+use chaos::cluster::setup;
+
+/// Programs that the tests do not install by themselves, because they change how a machine is used.
+const NEEDED: [&str; 5] = ["systemd-nspawn", "sudo", "sshd", "socat", "pg_createcluster"];
+/// The Python of the distribution, which has the module `yaml`.
+const PYTHON: &str = "/usr/bin/python3";
+
+#[tokio::test]
+async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
+    let has_yaml = Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());
+    let has_programs = NEEDED.iter().all(|program| packages::find(program).is_some());
+    if !rustix::process::geteuid().is_root() || !has_yaml || !has_programs {
+        return println!(
+            "skipped: it needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat and python3-yaml"
+        );
+    }
+    let tools = setup::tools().await.unwrap();
+    setup::etcd().unwrap();
+    setup::pgbackrest().unwrap();
+    packages::get("pgbouncer", RequiredProgram::Pgbouncer).unwrap();
+    packages::get("ip", RequiredProgram::Iproute).unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pages/play.py");
+    let mut play = Command::new(PYTHON);
+    play.arg("-B").arg(script).arg(&tools.built).arg(setup::patroni().await.unwrap());
+    // Each command and each wait in it has a deadline.
+    let ended = play.output().unwrap();
+    let printed = [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    assert!(ended.status.success(), "{printed}");
+    println!("{printed}");
+}

@@ -1,0 +1,96 @@
+"""Upgrades, HAProxy, PgBouncer, the planned work of the runbook, and the guard."""
+
+from book import Page, play
+from hosts import until
+from steps import DATA, FILE, edit, healthy, make_leader, new_cluster, runbook
+
+
+def run(machine):
+    members = n1, n2, n3 = new_cluster(machine)
+    upgrades, haproxy, pgbouncer = (Page(f"operate/{name}.md") for name in ["upgrades", "haproxy", "pgbouncer"])
+    play(n1, runbook.block("journalctl"), "for n1 of cluster main")
+
+    for host in reversed(healthy(members)):
+        postmaster, daemon = f"head -n 1 {DATA}/postmaster.pid", "systemctl show -p MainPID --value matriarch"
+        before = host.run(postmaster), host.run(daemon)
+        play(n1, upgrades.block("handover"), fill={"NODE": host.name})
+        until("a new daemon", lambda: host.run(f"systemctl -q is-active matriarch; {daemon}") != before[1])
+        healthy(members)
+        assert host.run(postmaster) == before[0], "Postgres was restarted"
+    play(n1, upgrades.block("restart"), "Success")
+
+    password = f"PGPASSWORD={n1.read('/etc/matriarch/passwords/superuser').strip()}"
+    (proxy,) = machine.boot(proxy=21)
+    play(n1, haproxy.block("haproxy -c"))
+    play(n1, haproxy.block("--read"), "/replica?tag_site=east")
+    proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
+    write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
+    until("a write through HAProxy", lambda: proxy.run(write))
+    url = play(n1, Page("operate/connecting.md").block("connection-string"))
+    assert "jdbc:postgresql://10.0.0.1:5432,10.0.0.2:5432,10.0.0.3:5432/shop" in url, url
+
+    proxy.write("/etc/pgbouncer/pgbouncer.ini", PGBOUNCER)
+    proxy.write("/etc/pgbouncer/userlist.txt", f'"matriarch" "secret4"\n"postgres" "{password.split("=")[1]}"\n')
+    play(proxy, pgbouncer.block("%include"), fill={"10.0.0.1$i": "10.0.0.$i"})
+    proxy.run("systemctl start pgbouncer; export PGPASSWORD=secret4")
+    for host in members:
+        edit(host, pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
+        play(host, pgbouncer.command("systemctl reload"))
+    through = f"{password} psql -h 10.0.0.21 -p 6432 -U postgres -Atc 'select inet_server_addr()' shop"
+    until("PgBouncer", lambda: proxy.run(through).strip() == healthy(members)[0].address)
+    candidate = healthy(members)[1]
+    play(n1, runbook.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
+    assert proxy.run(through).strip() == candidate.address
+    make_leader(members, n2)
+    proxy.run("psql -h 10.0.0.21 -p 6432 -U matriarch pgbouncer -c 'pause shop'")
+    play(proxy, pgbouncer.block("show databases"), "RESUME")
+    assert proxy.run(through).strip() == n2.address
+
+    play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
+    play(n1, runbook.command("flush"), "Success")
+    for words in ["failover --candidate NAME", "failover --candidate NODE"]:
+        name = healthy(members)[1].name
+        play(n1, runbook.command(words), "Successfully", fill={"NAME": name, "NODE": name})
+    play(n1, runbook.command("pause --wait"))
+    play(n1, runbook.command("resume --wait"))
+    for words in ["restart CLUSTER NODE", "restart CLUSTER [NODE]", "handover CLUSTER NODE"]:
+        name = healthy(members)[1].name
+        play(n1, runbook.command(words), fill={"[NODE]": name, "NODE": name})
+    healthy(members)
+    play(n1, runbook.command("SETTING=VALUE"), fill={"SETTING=VALUE": "maximum_lag_on_failover=2097152"})
+    play(n1, runbook.block("--since 22:00"), "promote")
+    play(n1, runbook.command("chaos replay"), fill={"DIRECTORY…": f"{DATA}.decisions"})
+
+    events = Page("operate/events.md")
+    play(n1, events.block("event_webhook"))
+    play(n1, events.command("reload"), "Reload request received")
+    failsafe = Page("concepts/failsafe.md")
+    play(n1, [failsafe.command("failsafe_mode=false"), failsafe.command("failsafe_mode=true")])
+    play(n1, Page("concepts/synchronous.md").block("strict=false"))
+    top = Page("operate/status-page.md").command("top")
+    in_terminal = f"TERM=xterm script -qfec 'stty rows 40 cols 150; {top}' top.log"
+    play(n1, top, fill={top: f"(until grep -qs n3 top.log; do sleep 0.1; done; echo q) | {in_terminal}"})
+    editor = {"matriarchctl": "EDITOR='sed -i s/2097152/1048576/' matriarchctl"}
+    play(n1, haproxy.command("edit-config"), "1048576", fill=editor)
+
+    guard = Page("concepts/guard.md")
+    put, status, remove, shell = guard.block("guard install")
+    play(n1, [put, status])
+    assert "matriarchctl" in n1.run(f"! bash -lic 'rm -rf {DATA}'"), "the guard names the command to use"
+    play(n1, remove)
+    play(n1, shell, "cannot remove", typed=f"/bin/rm {DATA}/PG_VERSION; exit 0\n", user="postgres")
+
+    healthy(members)
+    play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
+    play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
+
+
+PGBOUNCER = """[databases]
+shop = host=10.0.0.1 port=5432
+[pgbouncer]
+listen_addr = *
+pool_mode = transaction
+auth_type = scram-sha-256
+auth_file = /etc/pgbouncer/userlist.txt
+admin_users = matriarch
+"""

@@ -1,0 +1,110 @@
+"""Installing beside a server of Debian, on etcd. Then Patroni and back, and the rights in etcd."""
+
+import re
+
+import yaml
+
+from book import Page, play
+from hosts import until
+from steps import DATA, FILE, MAJOR, edit, healthy, install, make_leader, merge, runbook, sql, start_etcd, start_service
+
+
+def run(machine):
+    members = n1, n2 = machine.boot(n1=1, n2=2)
+    security, moving = Page("operate/security.md"), Page("operate/moving-from-patroni.md")
+    etcd3 = start_etcd(machine)
+    n1.run(f"pg_createcluster {MAJOR} main --port 5433 --start -o listen_addresses=* -- --no-sync")
+    usual, other_port = install.block("--dsn port=5433")
+    play(n1, other_port, "#FIXME")
+    n1.run(f"rm {FILE}; pg_conftool {MAJOR} main set port 5432; systemctl restart postgresql@{MAJOR}-main")
+    play(n1, usual, "#FIXME")
+    sql(n1, "create table orders as select generate_series(1, 1000) as id")
+    started = sql(n1, "select pg_postmaster_start_time()")
+    play(n1, install.block("\\password"), typed="secret1\nsecret1\n")
+    rules = yaml.safe_load(n1.read(FILE))["postgresql"]["pg_hba"] + yaml.safe_load(install.file("10.0.0.0/24"))
+    passwords = {"superuser": {"password": "secret1"}, "replication": {"password": "secret2"}}
+
+    def addresses(host):
+        rest = {"listen": "0.0.0.0:8008", "connect_address": f"{host.address}:8008"}
+        return {"name": host.name, "restapi": rest, "postgresql": {"connect_address": f"{host.address}:5432"}}
+
+    edit(n1, merge(addresses(n1), {"scope": "demo", "postgresql": {"pg_hba": rules, "authentication": passwords}}))
+    edit(n1, {"etcd3": None})
+    edit(n1, {"etcd3": etcd3})
+    play(n1, install.command("matriarch doctor"), user="postgres")
+    start_service([n1])
+    assert sql(n1, "select pg_postmaster_start_time()") == started, "Postgres was restarted"
+    n2.run(f"install -o postgres -m 600 /dev/stdin {FILE}", n1.read(FILE))
+    edit(n2, merge(addresses(n2), {"postgresql": {"data_dir": DATA}}))
+    edit(n2, {"postgresql": {"config_dir": None}})
+    play(n2, install.block("enable --now --no-block")[:2])
+    healthy(members)
+    play(n1, install.command("matriarchctl restart"), "Success")
+    healthy(members)
+
+    # Patroni's file is that of matriarch, and its service is that of Debian's package.
+    for host in members:
+        host.run(f"install -D -o postgres -m 600 {FILE} /etc/patroni/config.yml")
+        host.run(f"ln -s {machine.patroni}ctl /usr/local/bin")
+        host.write("/etc/systemd/system/patroni.service", PATRONI_SERVICE.format(patroni=machine.patroni))
+        play(host, moving.block("KillMode"), "KillMode=process")
+    leader, replica = healthy(members)
+    started = sql(leader, "select pg_postmaster_start_time()")
+    leader.run("sed -i '/^defaults/,$d' /etc/haproxy/haproxy.cfg; matriarchctl haproxy >> /etc/haproxy/haproxy.cfg")
+    leader.run("systemctl start haproxy")
+    check_off, check_on = moving.block("disable health")
+    play(leader, check_off, fill={"n1": leader.name})
+    play(n1, moving.block("matriarchctl pause"))
+    for host in [replica, leader]:
+        play(host, moving.block("enable --now patroni"))
+        until("Patroni", lambda: '"version": "4.1.5"' in host.run("curl -s localhost:8008/patroni"))
+    until("a complete list", lambda: re.search("streaming", n1.run("patronictl -c /etc/patroni/config.yml list")))
+    play(n1, moving.block("config.yml resume"), "Leader")
+    for host in members:
+        host.run("rm -r /etc/matriarch")
+        play(host, moving.block("install -d"))
+    play(n1, moving.block("config.yml pause"))
+    for host in [replica, leader]:
+        play(host, moving.block("disable --now patroni"))
+    until("a complete list", lambda: "streaming" in n1.run("matriarchctl list"))
+    play(n1, moving.block("matriarchctl list"), "Leader")
+    play(n1, moving.block("matriarchctl resume"))
+    play(leader, check_on, fill={"n1": leader.name})
+    assert sql(healthy(members)[0], "select pg_postmaster_start_time()") == started, "Postgres was restarted"
+
+    n1.run(f"export ETCDCTL_ENDPOINTS={etcd3['hosts'][0]}")
+    for host in members:
+        edit(host, {"etcd3": {"username": "demo", "password": "secret3"}})
+    reader, rights = security.block("demo-reader"), security.block("auth enable")
+    play(n1, reader)
+    for command in rights:
+        in_terminal = {command: f"script -qec '{command}' /dev/null"}
+        play(n1, command, typed=lambda question: "secret3", fill=in_terminal)
+    for host in members:
+        play(host, security.command("systemctl reload"))
+    make_leader(members, replica)
+    play(n1, security.command("guard install"), fill={"install": f"install {FILE}"})
+    play(replica, security.command("--generate-config"), user="postgres", fill={"FILE": "new.yml"})
+    play(n1, security.command("check FILE"), "can be used", user="postgres", fill={"FILE": FILE})
+    play(n1, security.command("new-secret"))
+
+    # The runbook: no member leads, and a password must be changed.
+    make_leader(members, n2)
+    n1.run("systemctl stop matriarch")
+    edit(n2, {"tags": {"nofailover": True}})
+    n2.run("systemctl restart matriarch")
+    until("a standby", lambda: sql(n2, "select pg_is_in_recovery()") == "t")
+    edit(n2, {"tags": None})
+    play(n2, runbook.block("standby.signal"), typed="secret1\nsecret1\n")
+    n1.run("systemctl start matriarch")
+    assert healthy(members)[0] is n2
+
+
+PATRONI_SERVICE = """[Service]
+User=postgres
+ExecStart={patroni} /etc/patroni/config.yml
+KillMode=process
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+"""

@@ -1,0 +1,111 @@
+"""Steps that several parts need: a new cluster, the file of a node, and the state of the cluster."""
+
+import json
+import pathlib
+import re
+
+import yaml
+
+import book
+from book import Page, play
+from hosts import Failed, until
+
+FILE = "/etc/matriarch/matriarch.yml"
+DATA = "/var/lib/postgresql/matriarch"
+MAJOR = max((path.parents[1].name for path in pathlib.Path("/usr/lib/postgresql").glob("*/bin/postgres")), key=int)
+book.PLACEHOLDERS.update({"CLUSTER": "main", "DATA_DIR": DATA, "/15/": f"/{MAJOR}/", " 15 main": f" {MAJOR} main"})
+install, runbook = Page("operate/install.md"), Page("operate/runbook.md")
+
+
+def sql(host, text, database="postgres"):
+    return host.run(f"psql -AtqX -v ON_ERROR_STOP=1 {database}", text, "postgres").strip()
+
+
+def merge(tree, patch):
+    for key, value in patch.items():
+        if isinstance(value, dict):
+            merge(tree.setdefault(key, {}), value)
+        elif value is None:
+            tree.pop(key, None)
+        else:
+            tree[key] = value
+    return tree
+
+
+def edit(host, patch, file=FILE):
+    """Changes the file of a node. `patch` may be the text of a block. None removes a key."""
+    patch = yaml.safe_load(patch) if isinstance(patch, str) else patch
+    host.write(file, yaml.safe_dump(merge(yaml.safe_load(host.read(file)), patch)))
+
+
+def healthy(members):
+    """Waits until one member leads, and all others stream and could take over. Returns them, the leader first."""
+    by_name = {host.name: host for host in members}
+
+    def look():
+        rows = json.loads(members[0].run("matriarchctl why -f json 2>/dev/null"))
+        states = json.loads(members[0].run("matriarchctl list -f json 2>/dev/null"))
+        up = [row for row in states if row["State"] in ["running", "streaming"]]
+        leaders = [row["Member"] for row in up if "Leader" in row["Role"]]
+        able = {row["Member"] for row in rows if row.get("Keeps it from leading") == "nothing"}
+        others = [row["Member"] for row in states if row["State"] == "streaming" and row["Member"] in able]
+        if len(leaders) != 1 or len(leaders + others) != len(members):
+            raise Failed(f"{states}\n{rows}")
+        return [by_name[name] for name in leaders + others]
+
+    return until("a healthy cluster", look)
+
+
+def make_leader(members, wanted):
+    if healthy(members)[0] is not wanted:
+        members[0].run(f"matriarchctl switchover --candidate {wanted.name} --force")
+    return healthy(members)
+
+
+def trust(first, others):
+    """Lets root of the first host log in to the others by SSH."""
+    first.run("mkdir -p ~/.ssh; ssh-keygen -q -N '' -f ~/.ssh/id_rsa; echo StrictHostKeyChecking no > ~/.ssh/config")
+    for host in others:
+        host.run("mkdir -p ~/.ssh; cat > ~/.ssh/authorized_keys; systemctl start ssh", first.read("~/.ssh/id_rsa.pub"))
+
+
+def start_service(members):
+    *start, look = install.block("enable --now --no-block")
+    for host in members:
+        play(host, start)
+    leader = healthy(members)[0]
+    play(leader, look, "Leader")
+    return leader
+
+
+def new_cluster(machine):
+    """Installing, steps 1 to 3. Returns the hosts in the order of their names."""
+    first, *others = members = machine.boot(n1=1, n2=2, n3=3)
+    trust(first, others)
+    for host in members:
+        host.run(f"pg_createcluster {MAJOR} main -- --no-sync")
+        play(host, install.block("pg_dropcluster"))
+        if host is not first:
+            play(first, install.block("| ssh"), fill={"10.0.0.2": host.address})
+        play(host, install.block("--members"), "is written")
+        play(host, install.block("matriarch doctor"), "the configuration has no mistakes")
+    sql(start_service(members), "create table orders as select generate_series(1, 1000) as id, now() as created")
+    return members
+
+
+def two_users(members):
+    """Installing: two users. Both have the password "a long password"."""
+    printed = play(members[0], install.block("hash-password"), typed="a long password\n")
+    hashed = re.search(r"\$argon2[^\s\"']+", printed)
+    for host in members:
+        edit(host, re.sub(r'\$argon2[^"]+', hashed[0], install.file("alice:")))
+        play(host, install.command("systemctl reload"))
+        until("the new users", lambda: host.run("curl -fs -u 'bob:a long password' localhost:8008/login"))
+
+
+def start_etcd(machine):
+    """Boots a host with etcd. Returns the section etcd3 for it."""
+    (host,) = machine.boot(etcd=7)
+    urls = "ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379\nETCD_ADVERTISE_CLIENT_URLS=http://10.0.0.7:2379\n"
+    host.run("cat > /etc/default/etcd; chown etcd: /var/lib/etcd; systemctl start etcd", urls)
+    return {"hosts": ["10.0.0.7:2379"]}

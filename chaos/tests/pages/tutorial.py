@@ -1,0 +1,46 @@
+"""The tutorial, as an ordinary user. The programs are built already."""
+
+import re
+
+from book import Page, play
+from hosts import until
+
+
+def run(machine):
+    (host,) = machine.boot(laptop=1)
+    page = Page("tutorial.md")
+    host.run("useradd -m reader; mkdir -p /home/reader/clone/packaging; chown -R reader /home/reader")
+    host.write("~/clone/packaging/haproxy.cfg", (machine.clone / "packaging/haproxy.cfg").read_text(), "reader")
+    host.run("cd ~/clone", user="reader")
+
+    def typed(words, shows=""):
+        return play(host, page.block(words), shows, user="reader", fill={"cargo build --workspace": ":"})
+
+    def settled():
+        ready = lambda: host.run("matriarchctl -c n1.yml why", user="reader").count("| nothing") == 2
+        until("two replicas that can lead", ready)
+
+    typed("mkdir ~/tutorial")
+    typed("--generate-config")
+    typed("doctor", "the ports are free")
+    typed("cat n1.log", "for n1 of cluster demo")
+    settled()
+    if not re.search(r"n1 .*Leader", typed("matriarchctl -c n1.yml list")):
+        host.run("matriarchctl -c n1.yml switchover --candidate n1 --force", user="reader")
+        settled()
+    typed("create table", "|t|1")
+    typed("switchover", 'Successfully switched over to "n2"')
+    settled()
+    typed("tail -3")
+    settled()
+    assert re.search(r"n[13] .*Leader", typed("pgrep -f \"^matriarch n2"))
+    typed("tail -4")
+    settled()
+    typed("why", "nothing")
+    typed("max_connections", "Success")
+    settled()
+    typed("[h]aproxy -D")
+    until("the end of the daemons", lambda: host.run("! pgrep -x matriarch && echo none"))
+    typed("cd ~/tutorial\nfor")
+    settled()
+    typed("[h]aproxy -D")
