@@ -56,7 +56,7 @@ class Cluster:
         command = [program, "-c", file, *arguments]
         done = subprocess.run(command, input=typed, capture_output=True, text=True, timeout=180)
         if done.returncode:
-            raise ValueError(f"matriarchctl {' '.join(arguments)}: {done.stderr}")
+            raise ValueError(f"matriarchctl {arguments}: {done.stderr}")
         return done.stdout
 
     def session(self, name, sql, database="postgres"):

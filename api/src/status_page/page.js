@@ -210,10 +210,11 @@ function showBackups(leader) {
   const rows = (known?.backups ?? []).map(one => ({ Finished: time(one.stop), Kind: one.kind, Size: size(one.size) }));
   const none = known ? "There is no backup yet." : "matriarch makes no backups of this cluster.";
   table("backup", rows.reverse(), leader ? none : "Only a leader that answers knows the backups.");
-  const verified = known?.verified;
+  const { verified, drill } = known ?? {};
   fill("backup-notes", [
     known?.archived_at && `WAL is archived up to ${time(known.archived_at)}.`,
     verified && `Verified at ${time(verified.at)}: ${verified.problems.join("; ") || "no damage"}.`,
+    drill && `Restore drill at ${time(drill.ended)}: ${drill.problems.join("; ") || "passed"}.`,
     known?.running && `Running since ${time(known.running.since)}: ${known.running.what}.`,
   ].filter(Boolean), items);
 }

@@ -50,6 +50,11 @@ async fn postgres_18() {
     tour(18).await;
 }
 
+#[tokio::test]
+async fn postgres_19() {
+    tour(19).await;
+}
+
 /// Tests bootstrap, recovery parameters, a failover with pg_rewind, a switchover, and slots that
 /// survive both.
 async fn tour(major: u32) {

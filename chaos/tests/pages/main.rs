@@ -16,7 +16,8 @@ const PYTHON: &str = "/usr/bin/python3";
 
 #[tokio::test]
 async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
-    let has_yaml = Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());
+    let has_yaml =
+        Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());
     let has_programs = NEEDED.iter().all(|program| packages::find(program).is_some());
     if !rustix::process::geteuid().is_root() || !has_yaml || !has_programs {
         return println!(
@@ -33,7 +34,8 @@ async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
     play.arg("-B").arg(script).arg(&tools.built).arg(setup::patroni().await.unwrap());
     // Each command and each wait in it has a deadline.
     let ended = play.output().unwrap();
-    let printed = [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    let printed =
+        [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
     assert!(ended.status.success(), "{printed}");
     println!("{printed}");
 }

@@ -66,14 +66,17 @@ pub fn saved_wal(
     if stopped.data_dir() != paths.data_dir {
         return Err(DataDirError::NotOurs { path: stopped.data_dir().to_owned() });
     }
-    let text = format!("timeline {}\nfrom {}\n", control.timeline, from.unwrap_or_default());
+    let (wal, size) = (paths.data_dir.join("pg_wal"), control.wal_segment_size.max(1));
+    // Look for a gap first. Otherwise each new attempt would leave another copy, until the disk is full.
+    let names = needed_files(&wal, size, control.timeline, from);
+    let names = names.map_err(files("reading the WAL that a repair may discard in", &wal))?;
+    // Operators give these two values to pg_waldump, so the position is in a segment of this timeline.
+    let own = names.iter().filter(|name| name.starts_with(&format!("{:08X}", control.timeline.0)));
+    let first = own.filter_map(|name| segment_number(name, size)).min().map(|number| Lsn(number * size));
+    let text = format!("timeline {}\nfrom {}\n", control.timeline, from.max(first).unwrap_or_default());
     if let Some(directory) = made_before(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
     }
-    let wal = paths.data_dir.join("pg_wal");
-    // Look for a gap first. Otherwise each new attempt would leave another copy, until the disk is full.
-    let names = needed_files(&wal, control.wal_segment_size.max(1), control.timeline, from);
-    let names = names.map_err(files("reading the WAL that a repair may discard in", &wal))?;
     let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
     let target = begun.path().join("pg_wal");
     let copy_all = || {

@@ -13,8 +13,8 @@ use coordinator::data_dir::{CommitGuarantee, LeaderTimelines, RegisteredCluster,
 use dcs::{Dcs, Lsn, Moment, Timeline};
 
 use crate::data_dir::{RemovalRequest, RequiredSpace, audit as journal};
-use crate::jobs::{JobContext, point_in_time};
 use crate::jobs::initdb_clone::address;
+use crate::jobs::{JobContext, point_in_time};
 use crate::postgres::controldata::{ControlFile, DbState};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::unfinished::UnfinishedWork;
@@ -145,7 +145,11 @@ async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lead
 
 /// Returns which standbys a commit waits for now, from the cluster's settings and the leader's sync
 /// record. `timeline` is that of the data directory.
-async fn promise(context: &JobContext, leader: &NodeName, timeline: Timeline) -> anyhow::Result<CommitGuarantee> {
+async fn promise(
+    context: &JobContext,
+    leader: &NodeName,
+    timeline: Timeline,
+) -> anyhow::Result<CommitGuarantee> {
     let cluster = &context.settings.cluster;
     if cluster.synchronous.mode == SynchronousMode::Off || cluster.standby_cluster.is_some() {
         return Ok(CommitGuarantee::Asynchronous);
