@@ -26,8 +26,57 @@ pub struct BackupCatalog {
     pub next_drill_at: Option<u64>,
     /// A copy of an earlier state beside the data directory, for people to read.
     pub copy: Option<RestoredCopy>,
+    /// With `backup.from_replica`: from where this leader has read its last backup.
+    #[serde(default)]
+    pub source: Option<BackupSource>,
+    /// With `backup.from_replica`, on a replica: what the leader must know to read a backup from it.
+    #[serde(default)]
+    pub replica_files: Option<ReplicaFiles>,
     /// The last error; empty if the last action succeeded.
     pub error: String,
+}
+
+/// A drill is late this long after its time, in seconds. The alert `DrillLate` uses the same.
+const DRILL_LATE: u64 = 12 * 3600;
+
+impl BackupCatalog {
+    /// Says how late the drill is, if that is an alarm. `now` is in seconds since 1970.
+    #[must_use]
+    pub fn late_drill(&self, now: u64) -> Option<String> {
+        let late = now.checked_sub(self.next_drill_at?).filter(|late| *late > DRILL_LATE)?;
+        Some(format!("the restore drill is {} hours late", late / 3600))
+    }
+}
+
+/// The member from which the files of a backup were read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    /// Its name.
+    pub member: String,
+    /// If it is the leader: why no replica was used.
+    pub why_leader: Option<String>,
+}
+
+impl std::fmt::Display for BackupSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.why_leader {
+            Some(why) => write!(f, "read from the leader {}, not from a replica ({why})", self.member),
+            None => write!(f, "read from the replica {}", self.member),
+        }
+    }
+}
+
+/// How pgBackRest finds the Postgres of a replica on its host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaFiles {
+    /// The data directory.
+    pub data_dir: String,
+    /// The port.
+    pub port: u16,
+    /// The directory of the socket, if it is not the default.
+    pub socket_directory: Option<String>,
+    /// The user of the operating system.
+    pub system_user: String,
 }
 
 /// One backup.

@@ -22,6 +22,8 @@ const ARCHIVE_MODE: &str = "postgresql.parameters.archive_mode";
 /// A lost host should lose at most a minute. The rest of it is for archiving the segment.
 const ARCHIVE_TIMEOUT: &str = "50s";
 const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The name of the shell function in `restore_command` that looks for [`promotion_file`].
+pub const UNLESS_PROMOTING: &str = "unless_promoting";
 
 /// The backups of a cluster.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,6 +34,8 @@ pub struct BackupConfig {
     pub stanza: String,
     /// The commands of another tool than pgBackRest.
     pub commands: Option<BackupCommands>,
+    /// True if pgBackRest reads the files from a replica, if there is one that it can reach.
+    pub from_replica: bool,
     /// The restore drills.
     pub drill: DrillSettings,
     /// The times of full backups.
@@ -153,6 +157,7 @@ impl BackupConfig {
             repository: Repository::read(&text("repository")?)?,
             stanza: text("stanza").unwrap_or_else(|| scope.to_owned()),
             commands: BackupCommands::read(document),
+            from_replica: read::boolean(document, "backup.from_replica", false),
             drill: DrillSettings::read(document),
             schedule: schedule("schedule").or_else(|| CronSchedule::read(NIGHTLY))?,
             incremental_schedule: schedule("incremental_schedule"),
@@ -177,6 +182,11 @@ impl BackupConfig {
         add("archive_mode", "on".to_owned());
         add("archive_timeout", ARCHIVE_TIMEOUT.to_owned());
         add("archive_command", archive);
+        // The trap sets the status 1 if a promotion has killed the tool. Postgres would stop otherwise.
+        let file = quoted(&promotion_file(data_dir).display().to_string()).replace('%', "%%");
+        let name = UNLESS_PROMOTING;
+        let restore =
+            format!("{name}() {{ test ! -e {file} || exit 1; }}; {name}; trap {name} EXIT; {restore}");
         recovery.entry("restore_command".to_owned()).or_insert(restore);
     }
 
@@ -219,6 +229,12 @@ pub fn backup_folder(data_dir: &Path) -> PathBuf {
 #[must_use]
 pub fn pgbackrest_file(data_dir: &Path) -> PathBuf {
     backup_folder(data_dir).join("pgbackrest.conf")
+}
+
+/// While this file exists, `restore_command` fails at once. A promotion creates it.
+#[must_use]
+pub fn promotion_file(data_dir: &Path) -> PathBuf {
+    backup_folder(data_dir).join("promoting")
 }
 
 /// Quotes a word for the shell.
@@ -279,6 +295,13 @@ pub(crate) fn problems(document: &YamlNode) -> Vec<Problem> {
             "add them, or remove the section",
         ));
     }
+    if let Some((place, text, path)) = given("backup.from_replica")
+        && quantity::boolean(&text) == Some(true)
+        && !set.is_empty()
+    {
+        let found = "is on, but it works only with pgBackRest";
+        problems.push(Problem::error(&place, &path, found, "remove it, or backup.commands"));
+    }
     let mode = document.at(ARCHIVE_MODE).and_then(|node| Some((&node.place, node.as_text()?)));
     if let Some((place, text)) = mode
         && given("backup.repository").is_some()
@@ -330,6 +353,25 @@ mod tests {
             let problems = problems(&YamlNode::from_json(&document, &ValueOrigin::Document));
             assert!(problems.len() == 1 && problems[0].path == ARCHIVE_MODE, "{problems:?}");
         }
+    }
+
+    #[test]
+    fn restore_command_has_the_status_of_the_tool_except_during_a_promotion() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = dir.path().join("my data");
+        std::fs::create_dir(backup_folder(&data_dir)).unwrap();
+        let status = |fetch: &str| {
+            let commands =
+                json!({"archive": "a", "fetch": fetch, "backup": "b", "list": "l", "restore": "r"});
+            let backup = read(&json!({"repository": "/b", "commands": commands})).0.unwrap();
+            let mut recovery = BTreeMap::new();
+            backup.add_parameters(&data_dir, &mut BTreeMap::new(), &mut recovery);
+            let mut shell = std::process::Command::new("sh");
+            shell.args(["-c", &recovery["restore_command"]]).current_dir(backup_folder(&data_dir));
+            shell.output().unwrap().status.code().unwrap()
+        };
+        assert_eq!([status("true"), status("sh -c 'exit 74'")], [0, 74]);
+        assert_eq!([status("sh -c 'touch promoting; kill -9 $$'"), status("rm promoting")], [1, 1]);
     }
 
     #[test]

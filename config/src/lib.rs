@@ -60,7 +60,10 @@ mod yaml;
 
 pub use crate::ctl::{CtlConfig, NODE_FILE, SECRET_FILE, load_ctl};
 pub use address::{Address, Listen};
-pub use backup::{BackupCommands, BackupConfig, CronSchedule, Repository, backup_folder, pgbackrest_file};
+pub use backup::{
+    BackupCommands, BackupConfig, CronSchedule, Repository, UNLESS_PROMOTING, backup_folder, pgbackrest_file,
+    promotion_file,
+};
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
 pub use cluster::{ClusterConfig, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings};
 pub use custom_methods::{CustomMethod, ReplicaMethod};

@@ -102,7 +102,8 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             let work = if *incremental { "incr" } else { "full" };
             let done = run(access, leader, work).await?;
             let made = done.backups.last().context("the leader shows no backup")?;
-            say(format!("{} is complete: {} in the repository", made.label, size(made.stored)))
+            let source = done.source.as_ref().map(|source| format!(", {source}")).unwrap_or_default();
+            say(format!("{} is complete: {} in the repository{source}", made.label, size(made.stored)))
         }
         BackupCommand::Verify { .. } => {
             run(access, leader, "verify").await?;
@@ -307,6 +308,9 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
         }
         (Some(_), None) => say("No WAL is archived since the last start of the leader.")?,
         (None, _) => say("There is no backup yet. Run: matriarchctl backup run")?,
+    }
+    if let Some(source) = &state.source {
+        say(format!("The last backup was {source}."))?;
     }
     if let Some(running) = &state.running {
         let percent = running

@@ -18,10 +18,22 @@ async fn metric(node: &ClusterNode, name: &str) -> f64 {
     line.unwrap_or_else(|| panic!("{name}: {page}")).rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-fn doctor(cluster: &Cluster, node: &ClusterNode) -> String {
+pub fn doctor(cluster: &Cluster, node: &ClusterNode) -> String {
     let mut command = Command::new(cluster.binary("matriarch"));
     RunAs::choose().unwrap().apply(command.arg("doctor").arg(node.file()).current_dir(&node.dir));
     String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned()
+}
+
+/// Waits until `matriarchctl why` has these words. It shows a problem when that is a minute old.
+pub async fn why_says(cluster: &Cluster, words: &str) {
+    let said = until(PATIENCE, words, async || {
+        let text = cluster.matriarchctl(&["why"]).await?.out;
+        if !text.contains(words) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(text.lines().find(|line| line.contains(words)).map(str::to_owned))
+    });
+    println!("{}", cluster.explain(said.await).unwrap());
 }
 
 /// Changes the settings, and waits until the leader uses them.
@@ -134,6 +146,7 @@ async fn damaged_backups_are_found_and_named() {
         &format!("cd ..; mv {label} ../../saved; cp -a {}/backup/demo/2*F {label}", theirs.display()),
     );
     refused(&cluster, DRILL, &label).await;
+    why_says(&cluster, "pass the restore drill").await;
     shell(&backup, &format!("cd ..; rm -r {label}; mv ../../saved {label}"));
     done(&cluster, VERIFY).await;
     done(&cluster, DRILL).await;

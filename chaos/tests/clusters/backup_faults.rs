@@ -4,13 +4,16 @@
 use std::time::Duration;
 
 use chaos::cluster::disk::{self, FileSystem};
+use chaos::cluster::process;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::backup_drills::change_settings;
 use crate::backups::{
     PATIENCE, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
-    start_with,
+    start_with, with_backups,
 };
 
 const ROWS: &str = "select count(*) from orders";
@@ -113,4 +116,36 @@ async fn a_full_storage_loses_nothing() {
     }
     assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, "42");
     done(&cluster, &["backup", "run"]).await;
+}
+
+/// A promotion replays the WAL that only the archive has. It does not wait for an archive that does
+/// not answer.
+#[tokio::test]
+async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
+    let (cluster, repository) = with_backups().await;
+    let (first, replicas) = cluster.roles().await.unwrap();
+    let second = replicas[0];
+    has_backup(&cluster, first).await;
+    change_settings(&cluster, second, json!({"maximum_lag_on_failover": 1 << 30})).await;
+    // The replica receives nothing, and does not read the archive before its promotion.
+    second.sql("select pg_wal_replay_pause()").await.unwrap();
+    let sender = first.cell("select pid from pg_stat_replication").await.unwrap();
+    process::signal(sender.parse().unwrap(), Signal::STOP);
+    first.sql("create table early (); select pg_switch_wal()").await.unwrap();
+    first.sql("create table orders as select generate_series(1, 42)").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    first.kill();
+    cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
+    assert_eq!(second.cell(ROWS).await.unwrap(), "42");
+
+    first.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_answer(first, ROWS, "42", PATIENCE).await.unwrap();
+    // pgBackRest reads this file first. Nobody writes into the pipe, so it waits without an end.
+    shell(&repository, "cd archive/demo; mkfifo -m 666 pipe; mv pipe archive.info");
+    second.kill();
+    cluster.wait_leader(&[&second.name], PATIENCE).await.unwrap();
+    first.sql("insert into orders values (43)").await.unwrap();
+    assert!(first.whole_log().contains("the promotion goes on without it"));
+    assert!(!shell(&first.data(), "ls pg_wal").contains("matriarch"));
 }

@@ -166,6 +166,42 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
 }
 
+/// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
+/// next daemon completes the work.
+#[tokio::test]
+async fn a_restore_and_its_undo_outlive_the_daemon() {
+    let cluster = Cluster::in_slot(Spec::tested(size_of_run("NODES", 1) as usize)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = cluster.leader().await.unwrap();
+    has_backup(&cluster, leader).await;
+    leader.sql("create table orders as select 1 as id").await.unwrap();
+    done(&cluster, &["restore", "--to", "latest"]).await;
+    leader.sql("insert into orders values (2)").await.unwrap();
+    leader.kill_coordinator();
+    let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
+    leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    let served = until(PATIENCE, "the copy", async || {
+        Ok(leader.get("/backups").await?.json()["copy"]["socket"].is_string().then_some(()))
+    });
+    cluster.explain(served.await).unwrap();
+    for (work, rows) in [("--accept", "1"), ("--undo", "2")] {
+        assert_eq!(ctl(&cluster, &["restore", work, "--force"]).await.0, Some(1));
+        leader.wait_end(PATIENCE).await.unwrap();
+        leader.start().unwrap();
+        assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+        assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
+        if work == "--accept" {
+            leader.kill_coordinator();
+            leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+            cluster.wait_healthy(PATIENCE).await.unwrap();
+            has_backup(&cluster, leader).await;
+        }
+    }
+    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
+}
+
 /// Runs pgBackRest with the settings of this node, as the user of Postgres.
 fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
     let mut command = std::process::Command::new("pgbackrest");
@@ -209,7 +245,10 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
 
     let (alone, began) = (directory(&cluster, "alone"), Moment::now());
     pgbackrest(leader, &[&format!("--pg1-path={}", alone.display()), "restore"]);
-    let (of_tool, began) = (Moment::now().since(began), Moment::now());
+    let of_tool = Moment::now().since(began);
+    // Both restores find the same free space and the same free memory.
+    shell(cluster.dir(), "rm -r alone");
+    let began = Moment::now();
     work(json!({"work": "restore", "to": before}), |state| state["copy"]["socket"].is_string()).await;
     let readable = Moment::now().since(began);
     done(&cluster, &["restore", "--accept", "--force"]).await;
@@ -218,7 +257,6 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     println!(
         "{megabytes} MB: pgbackrest restore {of_tool:.1?}, readable {readable:.1?}, first write {writable:.1?}"
     );
-    shell(cluster.dir(), "rm -r alone");
 
     has_backup(&cluster, leader).await;
     leader.sql("create table beats as select clock_timestamp() as at").await.unwrap();

@@ -182,8 +182,13 @@ async fn barman_works_through_commands() {
     done(&cluster, &["restore", "--to", &before]).await;
     done(&cluster, &["restore", "--accept", "--force"]).await;
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
-    change_settings(&cluster, leader, json!({"drill": {"amcheck": false, "checksums": "orders"}})).await;
+    // The drill passes its check, but its restore is too slow.
+    let slow = format!("sleep 1; {}", settings["backup"]["commands"]["restore"].as_str().unwrap());
+    let drill = json!({"amcheck": false, "checksums": "orders", "max_duration": 1});
+    change_settings(&cluster, leader, json!({"drill": drill, "backup": {"commands": {"restore": slow}}}))
+        .await;
     leader.sql("alter system set archive_timeout = 2").await.unwrap();
     leader.sql("select pg_reload_conf()").await.unwrap();
-    assert!(done(&cluster, &["backup", "drill"]).await.contains("42 rows as in the cluster"));
+    let text = refused(&cluster, &["backup", "drill"], "drill.max_duration is 1 s").await;
+    assert!(text.contains("passed: ") && text.contains("42 rows as in the cluster") && !text.contains("; "));
 }

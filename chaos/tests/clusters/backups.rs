@@ -10,6 +10,8 @@ use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
+use crate::backup_drills::{change_settings, doctor, why_says};
+
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Runs `matriarchctl`. Waits while the leader does scheduled work on the backups.
@@ -143,7 +145,7 @@ async fn wrong_settings_of_backups_are_named() {
 }
 
 /// The volume of the repository is mounted on the first leader only. The next one has never seen it,
-/// and writes nothing into the empty folder.
+/// and writes nothing into the empty folder. So the drill cannot run, and is late.
 #[tokio::test]
 async fn an_empty_mount_point_is_no_new_repository() {
     let (cluster, repository) = with_backups().await;
@@ -155,7 +157,11 @@ async fn an_empty_mount_point_is_no_new_repository() {
     std::fs::create_dir(&repository).unwrap();
     RunAs::choose().unwrap().own(&repository).unwrap();
 
+    let long_ago = json!({"drill": api::backups::DrillResult { ended: 1_000_000_000, ..Default::default() }});
+    cluster.store.put(&cluster.key("matriarch/backup_results"), &long_ago.to_string()).await.unwrap();
+
     let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    change_settings(&cluster, second, json!({"drill": {"schedule": "0 6 * * 0"}})).await;
     let refusal = until(PATIENCE, "the refusal", async || {
         let (code, text) = ctl(&cluster, &["backup", "check"]).await;
         Ok((code == Some(1) && text.contains("mount its volume")).then_some(()))
@@ -169,6 +175,9 @@ async fn an_empty_mount_point_is_no_new_repository() {
         Ok(metrics.lines().any(is_told).then_some(()))
     });
     cluster.explain(told.await).unwrap();
+    why_says(&cluster, "hours late").await;
+    assert!(doctor(&cluster, second).contains("hours late: run matriarchctl backup drill"));
+    change_settings(&cluster, second, json!({"drill": null})).await;
 
     move_directory(&repository, &cluster.dir().join("mount-point"));
     move_directory(&aside, &repository);

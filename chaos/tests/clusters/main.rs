@@ -15,6 +15,7 @@ mod approvals;
 mod archive;
 mod backup_drills;
 mod backup_faults;
+mod backup_from_replica;
 mod backup_restores;
 mod backup_s3;
 mod backups;

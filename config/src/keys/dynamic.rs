@@ -158,6 +158,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "0 5 * * *",
         "When all files of the repository are verified, in the syntax of cron.",
     ),
+    dynamic(
+        "backup.from_replica",
+        ValueType::Bool,
+        "false",
+        "pgBackRest reads the files from a replica, over SSH. If that fails, it reads them from the leader.",
+    ),
     dynamic("backup.retention", ValueType::Seconds(86_400), "14d", "How long a full backup is kept."),
     dynamic(
         "backup.credentials_file",

@@ -131,17 +131,8 @@ impl WalArchive<'_> {
     }
 
     /// Returns true if the archive has this file.
-    ///
-    /// # Errors
-    /// If the tool does not say that the file is missing. pgBackRest and Barman end with status 1
-    /// then, and WAL-G with 74.
     async fn has(&self, name: &str) -> anyhow::Result<bool> {
-        let to = self.folder.join("fetched");
-        let output =
-            archive::shell(self.paths, &self.fetch, name, &to.display().to_string()).run(SHORT).await?;
-        off_loop(move || files::remove(&to)).await?;
-        ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
-        Ok(output.code == Some(0))
+        archive::has(self.paths, &self.fetch, name, self.folder.join("fetched")).await
     }
 
     /// Archives a file of the private directory, and removes it.

@@ -15,7 +15,9 @@ use super::repository::{self, Repositories};
 use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
 use super::tool::BackupTool;
-use super::{BackupWork, PAUSE, SharedBackups, archive_gaps, archiver, change, now, results, schedule};
+use super::{
+    BackupWork, PAUSE, SharedBackups, archive_gaps, archiver, change, from_replica, now, results, schedule,
+};
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::{self, Ancestry};
 use crate::log::retries::Retries;
@@ -92,7 +94,13 @@ impl LeaderWork<'_> {
         };
         match work {
             BackupWork::Full | BackupWork::Incremental => {
-                tool.backup(work.name(), progress).await?;
+                let source = match tool {
+                    BackupTool::PgBackRest(tool) if self.backup.from_replica => {
+                        Some(from_replica::backup(self.context, tool, work.name(), progress).await?)
+                    }
+                    _ => tool.backup(work.name(), progress).await.map(|()| None)?,
+                };
+                change(self.state, |state| state.source = source);
                 tracing::info!("a backup ({}) is complete", work.name());
             }
             BackupWork::Check => tool.check().await?,
@@ -129,11 +137,12 @@ impl LeaderWork<'_> {
         // While the store is down, the backups go on. The next look tries again.
         let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
         results::synchronize(context, state).await.unwrap_or_else(warn);
+        self.show_next_drill();
         let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
+        let late = state.borrow().late_drill(now());
         let way_out =
             "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
-        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()), way_out);
-        self.show_next_drill();
+        self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(late), way_out);
 
         let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
         let known = Repositories::read(&context.dcs).await;

@@ -6,6 +6,7 @@ mod archiver;
 mod commands;
 mod drill;
 mod drill_checks;
+mod from_replica;
 mod leader;
 mod pgbackrest;
 mod repository;
@@ -297,8 +298,9 @@ impl BackupWorker {
         let leads = context.lease.state.borrow().leading().is_some();
         let (retries, requested) = (retries.clone(), self.requested.take());
         let Some(backup) = backup.clone().filter(|_| leads) else {
+            let replica_files = from_replica::offer(&context.settings);
             change(&self.state, |state| {
-                *state = BackupCatalog { copy: state.copy.take(), ..BackupCatalog::default() }
+                *state = BackupCatalog { copy: state.copy.take(), replica_files, ..BackupCatalog::default() }
             });
             self.knowledge.send_replace(ArchiveKnowledge::default());
             self.working.spawn(stand_by(context, backup, retries));

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use api::backups::BackupEntry;
+use api::backups::{BackupEntry, ReplicaFiles};
 use config::{BackupConfig, Repository};
 use dcs::{Lsn, SystemId};
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::repository::{Repositories, newest, other_cluster};
 use super::tool::{CpuPriority, LONG, SHORT};
 use crate::os::program::{Output, Program, tail};
-use crate::postgres::{files, off_loop};
+use crate::postgres::{ConnectTarget, conninfo, files, off_loop};
 use crate::settings::Settings;
 
 /// Status of `info`: the stanza does not exist, or its files are missing.
@@ -26,6 +26,8 @@ const IO_TIMEOUT: u32 = 20;
 const NAMED: usize = 10;
 /// pgBackRest only warns about an option that it does not know, and goes on without it.
 const IGNORED: &str = "configuration file contains ";
+/// The password file beside the settings. SSH does not pass `PGPASSWORD` to a replica.
+const PASSWORDS: &str = "pgpass";
 
 /// pgBackRest with the settings of this cluster.
 #[derive(Clone)]
@@ -35,6 +37,8 @@ pub(super) struct PgBackRest {
     password: Option<String>,
     /// The place of the backups.
     repository: String,
+    /// The superuser, and the database to which it connects.
+    login: (String, String),
 }
 
 /// The part of `info --output=json` that we use.
@@ -134,10 +138,22 @@ impl PgBackRest {
         })
         .await
         .context("writing the settings of pgBackRest")?;
+        if backup.from_replica {
+            let (to, any_host) =
+                (file.with_file_name(PASSWORDS), ConnectTarget { host: String::new(), ..settings.local() });
+            off_loop(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
+        }
         let password = settings.node.postgresql.roles.superuser.password.as_ref();
         let password = password.map(|password| password.reveal().to_owned());
-        let tool =
-            Self { file, stanza: backup.stanza.clone(), password, repository: backup.repository.to_string() };
+        let ConnectTarget { login, database, .. } = settings.local();
+        let login = (login.user, database);
+        let tool = Self {
+            login,
+            file,
+            stanza: backup.stanza.clone(),
+            password,
+            repository: backup.repository.to_string(),
+        };
         if is_new {
             let new = Self { file: draft, ..tool.clone() };
             new.check_settings().await?;
@@ -227,9 +243,20 @@ impl PgBackRest {
         Ok(backups)
     }
 
-    /// Makes a backup. `progress` receives the finished part, in percent.
-    pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
-        let program = self.command_with("backup", CpuPriority::Lowest).arg(format!("--type={kind}"));
+    /// Makes a backup, with the files of the replica on this host if there is one. `progress` receives
+    /// the finished part, in percent.
+    pub(super) async fn backup(
+        &self,
+        kind: &str,
+        replica: Option<(&str, &ReplicaFiles)>,
+        progress: impl FnMut(f64),
+    ) -> anyhow::Result<()> {
+        let mut program = self.command_with("backup", CpuPriority::Lowest).arg(format!("--type={kind}"));
+        if let Some((host, files)) = replica {
+            let (user, database) = &self.login;
+            let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
+            program = program.args(replica_options(host, files)?).args(login);
+        }
         succeeded(&watched(program, progress).await?, "the backup")
     }
 
@@ -287,6 +314,30 @@ impl StanzaBackup {
     }
 }
 
+/// Returns the options with which a backup reads the files of a replica over SSH.
+fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<String>> {
+    // pgBackRest gives these values to the shell of the replica without quotes.
+    let is_plain =
+        |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "/-_.:+@".contains(letter));
+    let ReplicaFiles { data_dir, port, socket_directory, system_user } = files;
+    for text in [host, data_dir, system_user].into_iter().chain(socket_directory.as_deref()) {
+        ensure!(is_plain(text) && !text.starts_with('-'), "{text:?} has a character that SSH cannot pass");
+    }
+    let file = config::pgbackrest_file(Path::new(data_dir));
+    let passwords = file.with_file_name(PASSWORDS);
+    let options = [
+        "--backup-standby".to_owned(),
+        format!("--pg2-host={host}"),
+        format!("--pg2-host-user={system_user}"),
+        format!("--pg2-host-cmd=PGPASSFILE={} nice -n 19 pgbackrest", passwords.display()),
+        format!("--pg2-host-config={}", file.display()),
+        format!("--pg2-path={data_dir}"),
+        format!("--pg2-port={port}"),
+    ];
+    let socket = socket_directory.iter().map(|directory| format!("--pg2-socket-path={directory}"));
+    Ok(options.into_iter().chain(socket).collect())
+}
+
 /// Runs a backup or a restore. `progress` receives the finished part, in percent.
 async fn watched(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
     let program = program.args(["--log-level-console=off", "--log-level-stderr=detail"]);
@@ -306,7 +357,9 @@ fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
     }
     // The lines before are what it has done, and its version.
     let text = format!("{}\n{}", output.text(), output.errors());
-    let errors: Vec<&str> = text.lines().filter(|line| line.contains("ERROR")).collect();
+    // If a replica cannot be reached, the cause is only in a warning.
+    let is_cause = |line: &&str| line.contains("ERROR") || line.contains("unable to check pg");
+    let errors: Vec<&str> = text.lines().filter(is_cause).map(str::trim).collect();
     bail!("{what} failed: {}", if errors.is_empty() { tail(text.as_bytes()) } else { errors.join("; ") })
 }
 
@@ -377,6 +430,11 @@ fn text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
     lines.extend(options.into_iter().filter(is_default).map(|(name, value)| format!("{name}={value}")));
     lines.extend(backup.options.iter().map(|(name, value)| format!("{name}={value}")));
     lines.push("{credentials}".to_owned());
+    if !backup.options.contains_key("process-max") {
+        // One process is limited by its CPU. The other cores stay free for the clients.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        lines.push(format!("[global:restore]\nprocess-max={}", (cores / 2).clamp(2, 8)));
+    }
     let postgresql = &settings.node.postgresql;
     lines.push(format!("[{}]", backup.stanza));
     lines.push(format!("pg1-path={}", settings.paths.data_dir.display()));

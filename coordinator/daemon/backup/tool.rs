@@ -78,7 +78,7 @@ impl BackupTool {
     /// percent.
     pub(super) async fn backup(&self, kind: &str, progress: impl FnMut(f64)) -> anyhow::Result<()> {
         match self {
-            Self::PgBackRest(tool) => tool.backup(kind, progress).await,
+            Self::PgBackRest(tool) => tool.backup(kind, None, progress).await,
             Self::Commands(tool) => tool.backup(kind).await,
         }
     }

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use coordinator::RemovalReason;
 use coordinator::data_dir as judgement;
 use coordinator::data_dir::PurgeObstacle;
 use dcs::{Lsn, Moment, SystemId};
@@ -19,6 +20,9 @@ use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, exchange, files, purge, rename};
 use crate::postgres::Paths;
 use crate::postgres::paths::{links, outside_links};
+
+/// The end of the name of an entry with the data from before a restore of the cluster.
+pub const BEFORE_RESTORE: &str = "-before-restore";
 
 /// Checks whether the entry can be restored. Does not check the current data directory.
 pub fn check(paths: &Paths, entry: &Path, cluster: Option<SystemId>) -> Result<(), DataDirError> {
@@ -54,7 +58,9 @@ pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Resul
     removal_permit.still_holds()?;
     let (data, now) = (purge::data(entry), jiff::Timestamp::now());
     let (place, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
-    let aside = quarantine.join(format!("{}-restored", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
+    let goes_back = removal_permit.evidence.permission.grounds == RemovalReason::PointInTime;
+    let suffix = if goes_back { BEFORE_RESTORE } else { "-restored" };
+    let aside = quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
     let mut ticket = Ticket {
         at: now.to_string(),
         why: format!("{} was put back", entry.display()),

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::ensure;
 use config::{VersionFeature, quantity};
 use coordinator::Upstream;
 
@@ -366,6 +368,21 @@ async fn is_archived(paths: &Paths, restore_command: Option<&str>, name: &str) -
         same
     });
     restored.is_ok_and(|output| output.code == Some(0)) && same.await.unwrap_or(false)
+}
+
+/// Time limit for the question if the archive has a file.
+const QUESTION: Duration = Duration::from_secs(120);
+
+/// Returns true if the archive has this file. It is fetched to `to`, and removed again.
+///
+/// # Errors
+/// If the tool does not say that the file is missing. pgBackRest and Barman end with status 1
+/// then, and WAL-G with 74.
+pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow::Result<bool> {
+    let output = shell(paths, fetch, name, &to.display().to_string()).run(QUESTION).await?;
+    off_loop(move || files::remove(&to)).await?;
+    ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
+    Ok(output.code == Some(0))
 }
 
 /// Archives one WAL segment. Returns false if the command fails.

@@ -6,6 +6,7 @@ mod bootstrap;
 mod evidence;
 mod initdb_clone;
 pub mod point_in_time;
+mod promotion_archive;
 pub mod purge;
 pub(crate) mod quarantine_worker;
 mod reclone;
@@ -14,6 +15,7 @@ mod slots;
 mod start_stop;
 
 pub use evidence::record_in_store;
+pub use promotion_archive::SkippedArchive;
 
 use std::sync::Arc;
 

@@ -116,6 +116,19 @@ fn former(settings: &Settings) -> PathBuf {
     config::backup_folder(&settings.paths.data_dir).join("former")
 }
 
+/// Returns the name of that entry. A daemon that died during the exchange has not written the file, so
+/// a newer entry wins. The names begin with their time.
+async fn former_entry(settings: &Settings) -> anyhow::Result<String> {
+    let (file, quarantine) = (former(settings), settings.node.matriarch.quarantine_dir.clone());
+    let newest = off_loop(move || {
+        let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
+        let names = entries.into_iter().map(|entry| entry.name);
+        let names = names.filter(|name| name.ends_with(restore::BEFORE_RESTORE));
+        Ok(names.chain(std::fs::read_to_string(&file).ok()).max())
+    });
+    newest.await?.context("this member has no data from before a restore")
+}
+
 /// Replaces the data directory, and starts the server as a standby.
 ///
 /// # Errors
@@ -149,12 +162,7 @@ async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) 
     off_loop(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other)).await?;
     let entry = match with {
         Replacement::Copy(stopped) => admit(context, stopped.clone()).await?,
-        Replacement::Former => {
-            let file = former(settings);
-            let name = off_loop(move || std::fs::read_to_string(&file)).await;
-            let name = name.context("this member has no data from before a restore")?;
-            folder(context, name.trim())?
-        }
+        Replacement::Former => folder(context, &former_entry(settings).await?)?,
     };
     let (paths, there) = (settings.paths.clone(), entry.clone());
     off_loop(move || {

@@ -8,7 +8,7 @@ use coordinator::sync::standby_names;
 use coordinator::{StopMode, Upstream};
 use dcs::{Epoch, Timeline};
 
-use crate::jobs::{JobContext, JobEffect, archive, point_in_time};
+use crate::jobs::{JobContext, JobEffect, archive, point_in_time, promotion_archive};
 use crate::os::operator_command;
 use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
@@ -268,6 +268,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     if context.unpromoted {
         archive::reject_damaged_wal(context, postmaster).await?;
     }
+    let skipped = promotion_archive::skip_if_unneeded(context, above).await;
     authorise(context, epoch).await?;
     let own = match session.look().await {
         Ok(look) => look.timeline,
@@ -282,7 +283,8 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
         .await
         .context("marking the timelines that are used already")?;
     let may = || context.lease.leads_in(epoch);
-    let promoted = promote::promote(&settings.paths, postmaster, session, PROMOTION, may).await;
+    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION, may);
+    let promoted = promotion_archive::during(skipped, &settings.paths, promotion).await;
     promote::release(&settings.paths).context("removing the marks of used timelines")?;
     promoted?;
     if !context.untested {

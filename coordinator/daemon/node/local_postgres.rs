@@ -53,6 +53,8 @@ impl LocalPostgres {
     /// Starts with nothing known about the server. `is_new` is true if a server runs that matriarch
     /// does not manage yet.
     pub fn new(paths: &Paths, is_new: bool) -> Self {
+        // An earlier daemon may have died during a promotion.
+        drop(crate::jobs::SkippedArchive::of(paths));
         Self {
             instance: Instance::default(),
             wal_end: WalEnd::default(),

@@ -196,6 +196,24 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     }
 }
 
+/// Kills the programs that a shell of the instance has started, if its command contains this word.
+/// The shell goes on, so it decides which status Postgres sees.
+pub fn kill_programs_of_shell(paths: &Paths, word: &str) -> Result<(), ProcessError> {
+    let scan = look(paths, &BTreeSet::new())?;
+    let has_word = |pid: &u32| {
+        fs::read(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|line| String::from_utf8_lossy(&line).contains(word))
+    };
+    let shells: BTreeSet<u32> = scan.members.difference(&scan.servers).copied().filter(has_word).collect();
+    for pid in scan.members.difference(&shells) {
+        let parents = std::iter::successors(Some(*pid), |pid| Some(scan.all.get(pid)?.parent));
+        if parents.take(scan.members.len()).any(|parent| shells.contains(&parent)) {
+            kill(&scan, *pid)?;
+        }
+    }
+    Ok(())
+}
+
 /// Kills a process that was found, if it is still the same one. Returns a handle to wait for its
 /// end.
 fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {

@@ -16,8 +16,6 @@ use crate::settings::Settings;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A backup is late at this age, in seconds. The alert `BackupLate` uses the same.
 const BACKUP_LATE: u64 = 36 * 3600;
-/// A drill is late this long after its time, in seconds. The alert `DrillLate` uses the same.
-const DRILL_LATE: u64 = 12 * 3600;
 
 /// Checks the backups, if they are configured.
 pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
@@ -70,17 +68,19 @@ fn judge(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
         }
         Some(last) => fine(format!("the last backup is {} hours old", hours(last.stop))),
     };
-    let drill = match (&known.drill, known.next_drill_at) {
+    let drill = match (&known.drill, known.late_drill(now)) {
         (Some(drill), _) if !drill.problems.is_empty() => problem(format!(
             "the last restore drill failed: {}. After the repair, run matriarchctl backup drill",
             drill.problems.join("; ")
         )),
-        (_, Some(due)) if now > due + DRILL_LATE => {
-            warning(format!("the restore drill is {} hours late: run matriarchctl backup drill", hours(due)))
-        }
+        (_, Some(late)) => warning(format!("{late}: run matriarchctl backup drill")),
         (Some(drill), _) => fine(format!("a restore drill has passed {} hours ago", hours(drill.ended))),
-        (None, Some(_)) => fine("the first restore drill is due"),
+        (None, None) if known.next_drill_at.is_some() => fine("the first restore drill is due"),
         (None, None) => warning("no backup was ever restored as a test: set drill.schedule"),
     };
-    vec![backup, drill]
+    let source = known.source.iter().filter(|source| source.why_leader.is_some());
+    let source = source.map(|source| {
+        warning(format!("the last backup was {source}: repair that, and run matriarchctl backup run"))
+    });
+    [backup, drill].into_iter().chain(source).collect()
 }
