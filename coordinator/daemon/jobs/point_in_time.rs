@@ -26,6 +26,10 @@ use crate::settings::Settings;
 /// Time to wait for the server of the copy to stop.
 const STOP: Duration = Duration::from_secs(60);
 
+/// The content of `standby.signal` in data that a restore has put in place. So a new daemon knows them
+/// too. Postgres removes the file when it is promoted.
+const RESTORED: &[u8] = b"restored by matriarch\n";
+
 /// What takes the place of the data directory.
 #[derive(Debug)]
 pub enum Replacement {
@@ -129,6 +133,17 @@ async fn former_entry(settings: &Settings) -> anyhow::Result<String> {
     newest.await?.context("this member has no data from before a restore")
 }
 
+/// Returns true if a restore has put these data in place, and they have not led or followed since.
+/// `follows` is true if they are about to follow.
+pub(super) async fn awaits_promotion(paths: &Paths, follows: bool) -> std::io::Result<bool> {
+    let (signal, mode) = (paths.standby_signal(), files::mode_for(&paths.data_dir));
+    off_loop(move || match std::fs::read(&signal).is_ok_and(|text| text == RESTORED) {
+        true if follows => files::write(&signal, b"", mode).map(|()| false),
+        is_restored => Ok(is_restored),
+    })
+    .await
+}
+
 /// Replaces the data directory, and starts the server as a standby.
 ///
 /// # Errors
@@ -169,7 +184,7 @@ async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) 
         restore::check(&paths, &there, cluster).map_err(std::io::Error::other)?;
         // Whatever happens now, this directory never starts as a second primary.
         let signal = data_dir::purge::data(&there).join("standby.signal");
-        files::write(&signal, b"", files::mode_for(&paths.data_dir))
+        files::write(&signal, RESTORED, files::mode_for(&paths.data_dir))
     })
     .await?;
     data_dir::reached("restore-checked");

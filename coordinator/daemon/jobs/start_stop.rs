@@ -86,7 +86,7 @@ async fn write_standby_conf(
         off_loop(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
     }
     let mut conf = archive::standby_conf(settings, upstream, limits).await;
-    if context.replacement.is_some() {
+    if point_in_time::awaits_promotion(&settings.paths, upstream.is_some()).await? {
         // The newest timeline in the archive belongs to the data that were replaced.
         let recovery = conf.recovery.get_or_insert_default();
         recovery.insert("restore_command".to_owned(), String::new());

@@ -154,9 +154,9 @@ pub fn syncs_at_once(paths: &Paths) -> bool {
 fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
     let mode = files::mode_for(&paths.data_dir);
     match start {
-        StartRole::Standby => {
-            files::write_if_changed(&paths.standby_signal(), b"", mode)?;
-        }
+        // A restore of the cluster keeps a note in this file.
+        StartRole::Standby if paths.standby_signal().exists() => {}
+        StartRole::Standby => files::write(&paths.standby_signal(), b"", mode)?,
         StartRole::Primary | StartRole::Restored => drop(files::remove(&paths.standby_signal())?),
     }
     if start != StartRole::Restored {
