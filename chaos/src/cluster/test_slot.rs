@@ -71,8 +71,11 @@ pub(crate) async fn room_unless<T>(found: impl Fn() -> Option<T>) -> Option<T> {
 }
 
 /// The directory for test clusters. It is in memory if there is enough space and programs may run
-/// there.
+/// there. `MATRIARCH_TEST_DIR` names another one, for measurements on a disk.
 pub fn home() -> PathBuf {
+    if let Some(named) = std::env::var_os("MATRIARCH_TEST_DIR") {
+        return named.into();
+    }
     let fits = rustix::fs::statvfs(MEMORY).is_ok_and(|found| {
         let room = found.f_bavail * found.f_frsize;
         room >= ROOM && !found.f_flag.contains(StatVfsMountFlags::NOEXEC)

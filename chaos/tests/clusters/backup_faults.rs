@@ -38,27 +38,32 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
     let (rounds, failovers) =
         (size_of_run("MATRIARCH_BACKUP_KILLS", 3), size_of_run("MATRIARCH_BACKUP_FAILOVERS", 1));
     let mut leader = cluster.leader().await.unwrap();
-    for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept"].into_iter().cycle()) {
+    for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept", "undo"].into_iter().cycle())
+    {
         has_backup(&cluster, leader).await;
         leader.sql("insert into orders values (1)").await.unwrap();
         cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), PATIENCE).await.unwrap();
         let (mut later, mut longest) = (None, 4000);
-        if work == "accept" {
+        if matches!(work, "accept" | "undo") {
             done(&cluster, &["restore", "--to", "latest"]).await;
             leader.sql(&format!("create table later{round} as select 7 as id")).await.unwrap();
             (later, longest) = (Some(moment(leader).await), 1500);
+            if work == "undo" {
+                done(&cluster, &["restore", "--accept", "--force"]).await;
+                cluster.wait_healthy(PATIENCE).await.unwrap();
+            }
         } else {
             begin(&cluster, leader, &json!({"work": work, "to": "latest"})).await;
         }
         let (delay, kills_host) =
             (Duration::from_millis(fastrand::u64(..longest)), round + failovers > rounds);
         println!("round {round}: {work} is killed after {delay:?}, with its host: {kills_host}");
-        let accept = async {
+        let exchange = async {
             if later.is_some() {
-                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": "accept"})).await;
+                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": work})).await;
             }
         };
-        tokio::join!(accept, async {
+        tokio::join!(exchange, async {
             tokio::time::sleep(delay).await;
             if kills_host { leader.kill() } else { leader.kill_coordinator() }
         });

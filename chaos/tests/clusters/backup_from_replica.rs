@@ -15,7 +15,11 @@ use crate::backups::{PATIENCE, directory, done, has_backup, in_directory, restor
 fn prepare_ssh(dir: &Path) {
     let sshd = packages::get("sshd", RequiredProgram::Sshd).unwrap();
     let (sshd, at) = (sshd.display(), dir.display());
-    let server = format!("HostKey {at}/host\nAuthorizedKeysFile {at}/allowed\nStrictModes no\n");
+    // Both sides need the same version of pgBackRest.
+    let path = std::env::var("PATH").unwrap();
+    let server = format!(
+        "HostKey {at}/host\nAuthorizedKeysFile {at}/allowed\nStrictModes no\nSetEnv \"PATH={path}\"\n"
+    );
     let client = format!(
         "ProxyCommand {sshd} -i -f {at}/sshd.conf\nIdentityFile {at}/key\nStrictHostKeyChecking no\n\
          UserKnownHostsFile /dev/null\n"

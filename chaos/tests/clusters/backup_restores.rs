@@ -167,37 +167,30 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
 }
 
 /// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
-/// next daemon completes the work.
+/// next daemon completes the work, although the archive has a newer timeline than the data.
 #[tokio::test]
 async fn a_restore_and_its_undo_outlive_the_daemon() {
-    let cluster = Cluster::in_slot(Spec::tested(size_of_run("NODES", 1) as usize)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
-    let leader = cluster.leader().await.unwrap();
+    let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
     leader.sql("create table orders as select 1 as id").await.unwrap();
-    done(&cluster, &["restore", "--to", "latest"]).await;
-    leader.sql("insert into orders values (2)").await.unwrap();
-    leader.kill_coordinator();
-    let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
-    leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    let served = until(PATIENCE, "the copy", async || {
-        Ok(leader.get("/backups").await?.json()["copy"]["socket"].is_string().then_some(()))
-    });
-    cluster.explain(served.await).unwrap();
     for (work, rows) in [("--accept", "1"), ("--undo", "2")] {
+        leader.kill_coordinator();
+        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
+        leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+        cluster.wait_healthy(PATIENCE).await.unwrap();
+        has_backup(&cluster, leader).await;
+        if work == "--accept" {
+            done(&cluster, &["restore", "--to", "latest"]).await;
+            leader.sql("insert into orders values (2)").await.unwrap();
+        }
         assert_eq!(ctl(&cluster, &["restore", work, "--force"]).await.0, Some(1));
         leader.wait_end(PATIENCE).await.unwrap();
         leader.start().unwrap();
-        assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+        cluster.wait_healthy(PATIENCE).await.unwrap();
         assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
-        if work == "--accept" {
-            leader.kill_coordinator();
-            leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
-            cluster.wait_healthy(PATIENCE).await.unwrap();
-            has_backup(&cluster, leader).await;
-        }
     }
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
 }
