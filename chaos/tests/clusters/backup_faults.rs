@@ -146,7 +146,7 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
     first.start().unwrap();
     cluster.wait_healthy(PATIENCE).await.unwrap();
     cluster.wait_answer(first, ROWS, "42", PATIENCE).await.unwrap();
-    // pgBackRest reads this file first. Nobody writes into the pipe, so it waits without an end.
+    // pgBackRest reads this file first. No process writes into the pipe, so it waits without an end.
     shell(&repository, "cd archive/demo; mkfifo -m 666 pipe; mv pipe archive.info");
     second.kill();
     cluster.wait_leader(&[&second.name], PATIENCE).await.unwrap();
