@@ -4,13 +4,16 @@
 use std::time::Duration;
 
 use chaos::cluster::disk::{self, FileSystem};
+use chaos::cluster::process;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::backup_drills::change_settings;
 use crate::backups::{
     PATIENCE, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
-    start_with,
+    start_with, with_backups,
 };
 
 const ROWS: &str = "select count(*) from orders";
@@ -35,27 +38,32 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
     let (rounds, failovers) =
         (size_of_run("MATRIARCH_BACKUP_KILLS", 3), size_of_run("MATRIARCH_BACKUP_FAILOVERS", 1));
     let mut leader = cluster.leader().await.unwrap();
-    for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept"].into_iter().cycle()) {
+    for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept", "undo"].into_iter().cycle())
+    {
         has_backup(&cluster, leader).await;
         leader.sql("insert into orders values (1)").await.unwrap();
         cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), PATIENCE).await.unwrap();
         let (mut later, mut longest) = (None, 4000);
-        if work == "accept" {
+        if matches!(work, "accept" | "undo") {
             done(&cluster, &["restore", "--to", "latest"]).await;
             leader.sql(&format!("create table later{round} as select 7 as id")).await.unwrap();
             (later, longest) = (Some(moment(leader).await), 1500);
+            if work == "undo" {
+                done(&cluster, &["restore", "--accept", "--force"]).await;
+                cluster.wait_healthy(PATIENCE).await.unwrap();
+            }
         } else {
             begin(&cluster, leader, &json!({"work": work, "to": "latest"})).await;
         }
         let (delay, kills_host) =
             (Duration::from_millis(fastrand::u64(..longest)), round + failovers > rounds);
         println!("round {round}: {work} is killed after {delay:?}, with its host: {kills_host}");
-        let accept = async {
+        let exchange = async {
             if later.is_some() {
-                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": "accept"})).await;
+                let _ended_by_the_kill = leader.send("POST", "/backups", &json!({"work": work})).await;
             }
         };
-        tokio::join!(accept, async {
+        tokio::join!(exchange, async {
             tokio::time::sleep(delay).await;
             if kills_host { leader.kill() } else { leader.kill_coordinator() }
         });
@@ -113,4 +121,36 @@ async fn a_full_storage_loses_nothing() {
     }
     assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, "42");
     done(&cluster, &["backup", "run"]).await;
+}
+
+/// A promotion replays the WAL that only the archive has. It does not wait for an archive that does
+/// not answer.
+#[tokio::test]
+async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
+    let (cluster, repository) = with_backups().await;
+    let (first, replicas) = cluster.roles().await.unwrap();
+    let second = replicas[0];
+    has_backup(&cluster, first).await;
+    change_settings(&cluster, second, json!({"maximum_lag_on_failover": 1 << 30})).await;
+    // The replica receives nothing, and does not read the archive before its promotion.
+    second.sql("select pg_wal_replay_pause()").await.unwrap();
+    let sender = first.cell("select pid from pg_stat_replication").await.unwrap();
+    process::signal(sender.parse().unwrap(), Signal::STOP);
+    first.sql("create table early (); select pg_switch_wal()").await.unwrap();
+    first.sql("create table orders as select generate_series(1, 42)").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    first.kill();
+    cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
+    assert_eq!(second.cell(ROWS).await.unwrap(), "42");
+
+    first.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_answer(first, ROWS, "42", PATIENCE).await.unwrap();
+    // pgBackRest reads this file first. No process writes into the pipe, so it waits without an end.
+    shell(&repository, "cd archive/demo; mkfifo -m 666 pipe; mv pipe archive.info");
+    second.kill();
+    cluster.wait_leader(&[&second.name], PATIENCE).await.unwrap();
+    first.sql("insert into orders values (43)").await.unwrap();
+    assert!(first.whole_log().contains("the promotion goes on without it"));
+    assert!(!shell(&first.data(), "ls pg_wal").contains("matriarch"));
 }

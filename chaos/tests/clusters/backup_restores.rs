@@ -166,6 +166,35 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
 }
 
+/// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
+/// next daemon completes the work, although the archive has a newer timeline than the data.
+#[tokio::test]
+async fn a_restore_and_its_undo_outlive_the_daemon() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    leader.sql("create table orders as select 1 as id").await.unwrap();
+    for (work, rows) in [("--accept", "1"), ("--undo", "2")] {
+        leader.kill_coordinator();
+        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
+        leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+        cluster.wait_healthy(PATIENCE).await.unwrap();
+        has_backup(&cluster, leader).await;
+        if work == "--accept" {
+            done(&cluster, &["restore", "--to", "latest"]).await;
+            leader.sql("insert into orders values (2)").await.unwrap();
+        }
+        assert_eq!(ctl(&cluster, &["restore", work, "--force"]).await.0, Some(1));
+        leader.wait_end(PATIENCE).await.unwrap();
+        leader.start().unwrap();
+        cluster.wait_healthy(PATIENCE).await.unwrap();
+        assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
+    }
+    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
+}
+
 /// Runs pgBackRest with the settings of this node, as the user of Postgres.
 fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
     let mut command = std::process::Command::new("pgbackrest");
@@ -209,7 +238,10 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
 
     let (alone, began) = (directory(&cluster, "alone"), Moment::now());
     pgbackrest(leader, &[&format!("--pg1-path={}", alone.display()), "restore"]);
-    let (of_tool, began) = (Moment::now().since(began), Moment::now());
+    let of_tool = Moment::now().since(began);
+    // Both restores find the same free space and the same free memory.
+    shell(cluster.dir(), "rm -r alone");
+    let began = Moment::now();
     work(json!({"work": "restore", "to": before}), |state| state["copy"]["socket"].is_string()).await;
     let readable = Moment::now().since(began);
     done(&cluster, &["restore", "--accept", "--force"]).await;
@@ -218,7 +250,6 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     println!(
         "{megabytes} MB: pgbackrest restore {of_tool:.1?}, readable {readable:.1?}, first write {writable:.1?}"
     );
-    shell(cluster.dir(), "rm -r alone");
 
     has_backup(&cluster, leader).await;
     leader.sql("create table beats as select clock_timestamp() as at").await.unwrap();
