@@ -187,8 +187,9 @@ pub fn head(data_dir: &Path) -> Option<ControlFileHead> {
     std::fs::File::open(data_dir.join("global/pg_control")).ok()?.read_exact(&mut bytes).ok()?;
     let long = |at: usize| Some(u64::from_ne_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     let word = |at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-    // 1201: Postgres 12, 1300: 13 to 16, 1700: 17, 1800: 18.
-    if ![1201, 1300, 1700, 1800].contains(&word(8)?) {
+    // 1201: Postgres 12, 1300: 13 to 16, 1700: 17, 1800: 18. Postgres 19 has changed the number
+    // several times before its release.
+    if !matches!(word(8)?, 1201 | 1300 | 1700 | 1800 | 1900..=1999) {
         return None;
     }
     Some(ControlFileHead {
