@@ -306,8 +306,15 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
             ("good_drill_at", "integer|null", "When the last drill without a problem ended."),
             ("next_drill_at", "integer|null", "When the next drill is due."),
             ("copy", "RestoredCopy|null", "A copy of an earlier state, for people to read."),
+            ("source", "BackupSource|null", "With backup.from_replica: the source of the last backup."),
+            ("replica_files", "object|null", "On a replica: where the leader finds its files."),
             ("error", "string", "The last error; empty if there was none."),
         ],
+    ),
+    (
+        "BackupSource",
+        "The member from which the files of a backup were read.",
+        &[("member", "string", "Its name."), ("why_leader", "string|null", "Why no replica was used.")],
     ),
     (
         "Backup",

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use api::backups::{
-    BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoredCopy, RunningBackupWork,
+    BackupCatalog, BackupEntry, BackupSource, BackupVerification, DrillResult, RestoredCopy,
+    RunningBackupWork,
 };
 use api::status::{FencerKill, FencerStatus, NodeStatus, Retrying, WalPosition};
 use api::{documents, overview, recording, routes};
@@ -161,6 +162,7 @@ fn the_schemas_are_those_of_the_documents() {
     };
     let backups = BackupCatalog {
         backups: vec![backup],
+        source: Some(BackupSource { member: "n1".to_owned(), why_leader: Some("x".to_owned()) }),
         running: Some(RunningBackupWork { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
         verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()] }),
         drill: Some(DrillResult::default()),
@@ -192,6 +194,7 @@ fn the_schemas_are_those_of_the_documents() {
         "Decision",
         "Backups",
         "Backup",
+        "BackupSource",
         "RunningBackup",
         "Verified",
         "DrillResult",
