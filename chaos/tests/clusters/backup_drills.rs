@@ -7,7 +7,9 @@ use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
-use crate::backups::{PATIENCE, directory, done, has_backup, in_directory, refused, shell, start_with};
+use crate::backups::{
+    PATIENCE, directory, done, has_backup, in_directory, refused, shell, start_with, two_nodes,
+};
 
 const DRILL: &[&str] = &["backup", "drill"];
 const VERIFY: &[&str] = &["backup", "verify"];
@@ -49,7 +51,7 @@ pub async fn change_settings(cluster: &Cluster, leader: &ClusterNode, mut patch:
 /// all ways, also by the next leader.
 #[tokio::test]
 async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
-    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
     let (repository, scratch) = (directory(&cluster, "backups"), directory(&cluster, "scratch"));
     let drill = json!({"schedule": "0 0 29 2 *", "directory": scratch, "amcheck": false});
     let tell = format!("sh -c 'cat >> {}/events'", repository.display());

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::backup_drills::change_settings;
 use crate::backups::{
     PATIENCE, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
-    start_with, with_backups,
+    start_with, two_nodes, with_backups,
 };
 
 const ROWS: &str = "select count(*) from orders";
@@ -31,7 +31,7 @@ async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
 /// them kill the host.
 #[tokio::test]
 async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
-    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
     cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();

@@ -4,11 +4,13 @@ use std::path::Path;
 
 use chaos::cluster::packages::{self, RequiredProgram};
 use chaos::cluster::user::RunAs;
-use chaos::{Cluster, Spec, until};
+use chaos::{Cluster, until};
 use serde_json::json;
 
 use crate::backup_drills::doctor;
-use crate::backups::{PATIENCE, directory, done, has_backup, in_directory, restored, shell, start_with};
+use crate::backups::{
+    PATIENCE, directory, done, has_backup, in_directory, restored, shell, start_with, two_nodes,
+};
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
 /// no port is open. While the file `hold` exists, a connection that would copy files gets no answer.
@@ -44,7 +46,7 @@ fn prepare_ssh(dir: &Path) {
 async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
-    let cluster = Cluster::in_slot(Spec::tested(2).local(&json!({"postgresql": {"pg_hba": rules}})));
+    let cluster = Cluster::in_slot(two_nodes().local(&json!({"postgresql": {"pg_hba": rules}})));
     let cluster = cluster.await.unwrap();
     let (repository, ssh) = (directory(&cluster, "backups"), directory(&cluster, "ssh"));
     prepare_ssh(&ssh);

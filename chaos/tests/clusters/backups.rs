@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chaos::cluster::packages::{self, RequiredProgram};
 use chaos::cluster::user::RunAs;
-use chaos::{Cluster, ClusterNode, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
 use crate::backup_drills::{change_settings, doctor, why_says};
@@ -71,9 +71,14 @@ pub fn in_directory(repository: &Path) -> Value {
     json!({"repository": repository, "options": {"compress-type": "lz4"}})
 }
 
+/// Two nodes with etcd. The embedded store would lose its quorum when a test kills one of them.
+pub fn two_nodes() -> Spec {
+    Spec::new(HaProgram::Matriarch, 2)
+}
+
 /// A cluster of two nodes that archives into a directory from its first start.
 pub async fn with_backups() -> (Cluster, PathBuf) {
-    let cluster = Cluster::in_slot(Spec::tested(2)).await.unwrap();
+    let cluster = Cluster::in_slot(two_nodes()).await.unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     (cluster, repository)
