@@ -48,8 +48,6 @@ pub enum RequiredProgram {
     Jq,
     /// Prometheus with `promtool`, for the alerts.
     Prometheus,
-    /// The server of OpenSSH, for backups from a replica.
-    Sshd,
 }
 
 /// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
@@ -66,40 +64,40 @@ const PACKAGERS: [PackageManager; 5] = [
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus openssh-server",
+                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus",
     },
     PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus openssh-server",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus",
     },
     PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus openssh",
+                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus",
     },
     PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus openssh",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
     },
     PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
         names: "postgresql etcd haproxy python iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus openssh",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus",
     },
 ];
 
 impl RequiredProgram {
-    fn all() -> [Self; 16] {
+    fn all() -> [Self; 15] {
         [
             Self::Postgres,
             Self::Etcd,
@@ -116,7 +114,6 @@ impl RequiredProgram {
             Self::Barman,
             Self::Jq,
             Self::Prometheus,
-            Self::Sshd,
         ]
     }
 
@@ -137,7 +134,6 @@ impl RequiredProgram {
             Self::Barman => "Barman",
             Self::Jq => "jq",
             Self::Prometheus => "promtool",
-            Self::Sshd => "sshd",
         }
     }
 }

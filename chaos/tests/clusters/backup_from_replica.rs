@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use chaos::cluster::packages::{self, RequiredProgram};
+use chaos::cluster::packages;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, until};
 use serde_json::json;
@@ -14,8 +14,7 @@ use crate::backups::{
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
 /// no port is open. While the file `hold` exists, a connection that would copy files gets no answer.
-fn prepare_ssh(dir: &Path) {
-    let sshd = packages::get("sshd", RequiredProgram::Sshd).unwrap();
+fn prepare_ssh(sshd: &Path, dir: &Path) {
     let (sshd, at) = (sshd.display(), dir.display());
     // Both sides need the same version of pgBackRest.
     let path = std::env::var("PATH").unwrap();
@@ -44,12 +43,14 @@ fn prepare_ssh(dir: &Path) {
 /// during the backup, the files are read from the leader and the cause is named.
 #[tokio::test]
 async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
+    // The tests do not install it, because its package opens a port.
+    let Some(sshd) = packages::find("sshd") else { return println!("skipped: install openssh-server") };
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
     let cluster = Cluster::in_slot(two_nodes().local(&json!({"postgresql": {"pg_hba": rules}})));
     let cluster = cluster.await.unwrap();
     let (repository, ssh) = (directory(&cluster, "backups"), directory(&cluster, "ssh"));
-    prepare_ssh(&ssh);
+    prepare_ssh(&sshd, &ssh);
     let mut backup = in_directory(&repository);
     backup["from_replica"] = json!(true);
     backup["options"]["cmd-ssh"] = json!(ssh.join("ssh"));

@@ -16,7 +16,7 @@ import book
 import hosts
 
 # Each has its own hosts. Two run at a time.
-PARTS = ["backups", "planned_work", "stores", "running_server", "tutorial"]
+PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "tutorial"]
 # The harness judges the times of a cluster, so it runs alone.
 LAST = "breaking"
 # Commands with these words are not played here.

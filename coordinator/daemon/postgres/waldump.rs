@@ -107,8 +107,12 @@ pub fn waldump(paths: &Paths, timeline: Timeline) -> Program {
 /// Returns the end of the printed record, from the error of `pg_waldump` about the next position.
 /// There is no record there, or the page is empty or contains old data.
 pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
-    let (_, said) = errors.split_once(&format!("error in WAL record at {checkpoint}: "))?;
-    if records.lines().count() != 1 || !records.contains("CHECKPOINT_SHUTDOWN") {
+    let (at, said) = errors.split_once("error in WAL record at ")?.1.split_once(": ")?;
+    // Compare numbers, because Postgres 19 prints an LSN with leading zeros.
+    if at.parse().ok() != Some(checkpoint)
+        || records.lines().count() != 1
+        || !records.contains("CHECKPOINT_SHUTDOWN")
+    {
         return None;
     }
     if !said.starts_with("invalid magic number ") && !said.starts_with("unexpected pageaddr ") {
@@ -201,6 +205,8 @@ mod tests {
         assert_eq!(read_end(&format!("{record}{record}"), "", at), None);
         let older = "pg_waldump: error: error in WAL record at 0/182E220: record with incorrect prev-link 0/1000028 at 0/182E298\n";
         assert_eq!(read_end(record, older, at), Some(Lsn(0x182_E298)));
+        let since_19 = older.replace("0/1", "0/01");
+        assert_eq!(read_end(record, &since_19, at), Some(Lsn(0x182_E298)));
         assert_eq!(redo_of(record), Some(at));
         assert_eq!(redo_of("desc: NEXTOID 24576"), None);
     }
