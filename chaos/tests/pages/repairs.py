@@ -66,6 +66,9 @@ def run(machine):
     healthy(members)
     names[EXAMPLE_ENTRY] = entry(n2, "retired")["ENTRY"]
 
+    edit(n2, {"matriarch": {"deletion_protection": None}})
+    n2.run("systemctl reload matriarch")
+
     def three_words(question):
         log = "journalctl -q -o cat -t matriarch"
         return until("the words", lambda: re.search(r"type the words: (.*)", n2.run(log)))[1]
