@@ -31,8 +31,10 @@ async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
 /// A switchover is refused if the new leader would lack a slot.
 #[tokio::test]
 async fn postgres_brings_logical_slots_to_standbys() {
-    let Some(postgres) = [18, 17].into_iter().find_map(packages::find_major) else {
-        std::io::stderr().write_all(b"not tested: neither Postgres 17 nor 18 is installed\n").unwrap();
+    let usual = packages::find_postgres();
+    let newer: Vec<_> = [19, 18, 17].into_iter().filter_map(packages::find_major).collect();
+    let Some(postgres) = usual.filter(|usual| newer.contains(usual)).or(newer.into_iter().next()) else {
+        std::io::stderr().write_all(b"not tested: no Postgres from 17 on is installed\n").unwrap();
         return;
     };
     let dcs = json!({

@@ -168,7 +168,7 @@ impl PgBackRest {
         let nowhere = format!("--repo1-path={}", self.file.with_file_name("none").display());
         let read = self.command("info").args(["--repo=1", "--repo1-type=posix", "--log-level-stderr=warn"]);
         let output = read.arg(nowhere).run(SHORT).await?;
-        let ignored = ignored(&output.errors());
+        let ignored = ignored(&format!("{}\n{}", output.text(), output.errors()));
         ensure!(
             ignored.is_empty(),
             "backup.options or backup.credentials_file contains {ignored}, so the new settings are not used: \
@@ -198,8 +198,8 @@ impl PgBackRest {
     async fn read_stanza(&self) -> anyhow::Result<Option<Stanza>> {
         let wait = format!("--io-timeout={IO_TIMEOUT}");
         let output = self.command("info").args(["--output=json", &wait]).succeed(SHORT).await?;
-        let stanzas: Vec<Stanza> =
-            serde_json::from_slice(&output.stdout).context("the catalogue of pgBackRest cannot be read")?;
+        let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
+            .context("the catalogue of pgBackRest cannot be read")?;
         Ok(stanzas.into_iter().next().filter(|stanza| !MISSING.contains(&stanza.status.code)))
     }
 
@@ -351,6 +351,12 @@ fn ignored(errors: &str) -> String {
     lines.collect::<Vec<_>>().join(", ")
 }
 
+/// Skips the warnings before the JSON. pgBackRest 2.60 prints those about its settings to the standard
+/// output (findings/pgbackrest-warning-in-json.sh).
+fn without_warnings(text: &str) -> &str {
+    text.find("\n[").filter(|_| !text.starts_with('[')).and_then(|at| text.get(at..)).unwrap_or(text)
+}
+
 fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
     if output.code == Some(0) {
         return Ok(());
@@ -466,6 +472,15 @@ mod tests {
     fn options_that_are_ignored_are_named() {
         let errors = "WARN: configuration file contains invalid option 'repo1-s3-endpiont'\nWARN: other\n";
         assert_eq!(ignored(errors), "invalid option 'repo1-s3-endpiont'");
+    }
+
+    /// Printed by pgBackRest 2.60.
+    #[test]
+    fn a_warning_before_the_catalogue_is_skipped() {
+        let printed = "P00   WARN: configuration file contains invalid option 'compres-level'\n[]";
+        assert_eq!(without_warnings(printed).trim(), "[]");
+        assert_eq!(without_warnings("[]"), "[]");
+        assert_eq!(ignored(printed), "invalid option 'compres-level'");
     }
 
     #[test]

@@ -22,13 +22,13 @@ const ASK: Duration = Duration::from_millis(2);
 const READERS: u64 = 25;
 /// Ends sessions that block replay, because Postgres could wait forever for them. For a lock, it
 /// ends the sessions that hold it. For a snapshot the holder is unknown, so it ends all sessions
-/// with a snapshot.
+/// with a snapshot. Postgres 19 has renamed the wait for a pinned buffer to `BufferCleanup`.
 const END_READERS: &str = "SELECT pg_terminate_backend(r.pid) FROM pg_stat_activity AS s, pg_stat_activity AS r \
      WHERE s.backend_type = 'startup' AND r.backend_type = 'client backend' AND r.pid <> pg_backend_pid() \
      AND CASE WHEN s.wait_event_type = 'Lock' THEN r.pid IN (SELECT h.pid FROM pg_locks AS h JOIN pg_locks AS w \
        ON (w.locktype, w.database, w.relation) IS NOT DISTINCT FROM (h.locktype, h.database, h.relation) \
        WHERE w.pid = s.pid AND NOT w.granted AND h.granted) \
-     ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event_type = 'BufferPin') \
+     ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
        AND r.backend_xmin IS NOT NULL END";
 /// Time limit for removing the request file.
 const FORGET: Duration = Duration::from_secs(2);

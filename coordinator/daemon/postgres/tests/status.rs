@@ -271,8 +271,8 @@ fn the_table_of_parameters_agrees_with_the_server() {
                         .map(|told| format!("{name}: {told:?}")),
                 );
             }
-            // A boolean until version 17, a list since 18.
-            if name == "log_connections" {
+            // A boolean until version 17, a list since 18. The other one is a list since 19.
+            if name == "log_connections" || name == "log_min_messages" {
                 continue;
             }
             if kind != "string" && config::postgres_parameters::refusal(&name, "12XB").is_none() {
@@ -361,6 +361,12 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
             "local_preload_libraries = 'not_there'",
             "synchronous_commit = 'remote_apply'",
         ] {
+            // Postgres 19 no longer accepts this value.
+            if default.starts_with("standard_conforming")
+                && session.simple(&format!("SET {default}; RESET ALL")).await.is_err()
+            {
+                continue;
+            }
             for whose in ["ROLE admin", "DATABASE postgres", "ROLE admin IN DATABASE postgres"] {
                 // `role` cannot be set for a database.
                 if !(default.starts_with("role") && whose.starts_with("DATABASE")) {
