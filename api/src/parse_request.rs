@@ -99,7 +99,7 @@ pub fn reinitialize(body: &RequestObject) -> RestCommand {
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn summons(body: &RequestObject) -> Result<RestCommand, CommandReply> {
+pub fn detach_request(body: &RequestObject) -> Result<RestCommand, CommandReply> {
     let name = body.get("name").and_then(Value::as_str).and_then(|name| NodeName::new(name).ok());
     let epoch = body.get("epoch").and_then(Value::as_i64).map(Epoch);
     match name.zip(epoch) {

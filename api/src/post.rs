@@ -136,8 +136,8 @@ pub(crate) async fn leave_running(State(node): PostState) -> CommandReply {
     node.carry_out(Ok(RestCommand::LeaveRunning)).await
 }
 
-pub(crate) async fn summons(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
-    node.carry_out(parse_request::summons(&body)).await
+pub(crate) async fn detach_request(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
+    node.carry_out(parse_request::detach_request(&body)).await
 }
 
 /// Only the daemon can read the quarantine, so the command goes to the node.

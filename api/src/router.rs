@@ -84,7 +84,7 @@ fn function(endpoint: Endpoint, filter: MethodFilter) -> Methods {
         Endpoint::Sigterm => on(filter, post::sigterm),
         Endpoint::Sharding => on(filter, post::sharding),
         Endpoint::LeaveRunning => on(filter, post::leave_running),
-        Endpoint::DetachRequest => on(filter, post::summons),
+        Endpoint::DetachRequest => on(filter, post::detach_request),
         Endpoint::Quarantine => on(filter, post::quarantine),
         Endpoint::Audit => on(filter, post::audit),
         Endpoint::Approvals => on(filter, post::approvals),

@@ -16,7 +16,7 @@ const OFTEN: usize = 50;
 const OVERLAP: Duration = Duration::from_secs(1);
 
 /// Time until the operator helps a cluster that asks for it.
-const PEOPLE: Duration = Duration::from_secs(60);
+const OPERATOR_DELAY: Duration = Duration::from_secs(60);
 
 impl World {
     /// Checks all rules for the present state.
@@ -238,7 +238,7 @@ impl World {
             self.nodes.values().filter(|node| ends(node)).map(|node| node.name.clone()).collect();
         let mut left = bound;
         let step = Duration::from_millis(500);
-        let mut people = self.now + PEOPLE;
+        let mut people = self.now + OPERATOR_DELAY;
         while let Some(why) = self.unwell().or_else(|| self.impending()) {
             if left.is_zero() {
                 self.broken(format!("the cluster has not come together within {} s: {why}", bound.as_secs()));
@@ -248,7 +248,7 @@ impl World {
             self.run(step);
             if self.now >= people {
                 self.rescue();
-                people = self.now + PEOPLE;
+                people = self.now + OPERATOR_DELAY;
             }
             // A daemon that was told to stop before the faults ended is started again.
             let over = |name: &mut NodeName| self.nodes[name].daemon.is_none();

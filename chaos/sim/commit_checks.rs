@@ -301,6 +301,6 @@ impl World {
 
     /// True if an injected fault makes commits return without waiting for standbys.
     pub(super) fn commits_skip_standbys(&self) -> bool {
-        self.planted == Some(InjectedBug::NobodyWaits)
+        self.planted == Some(InjectedBug::CommitsDoNotWait)
     }
 }

@@ -75,7 +75,7 @@ const ANSWER: Duration = Duration::from_millis(5);
 /// Timeout for a member that cannot be reached.
 const PATIENCE: Duration = Duration::from_millis(900);
 /// Interval between cycles if nothing happened.
-const PULSE: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay until the next cycle after a step was done.
 const SOON: Duration = Duration::from_millis(3);
 

@@ -119,7 +119,7 @@ impl SimNode {
     }
 
     /// Extends the new leader's request while the store is unreachable.
-    pub fn hold_summons(&mut self, now: Moment) {
+    pub fn keep_detach_request(&mut self, now: Moment) {
         let Some(daemon) = self.daemon.as_mut().filter(|daemon| !daemon.store.reachable) else { return };
         let known = daemon.store.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
         if let Some(called) = &mut daemon.members.detach_request {
@@ -133,11 +133,14 @@ impl SimNode {
         let Some(daemon) = &self.daemon else { return Epoch(0) };
         let view = daemon.store.view.as_ref();
         let (known, ttl) = (view.map(|view| view.epoch()).unwrap_or_default(), daemon.settings.ttl);
-        if let Some(summons) =
-            daemon.members.detach_request.as_ref().filter(|summons| summons.stands(known, now, ttl))
+        if let Some(detach_request) = daemon
+            .members
+            .detach_request
+            .as_ref()
+            .filter(|detach_request| detach_request.stands(known, now, ttl))
         {
-            let turned = !self.server.writable() && summons.turned.is_some();
-            return if turned { summons.epoch } else { Epoch(0) };
+            let turned = !self.server.writable() && detach_request.turned.is_some();
+            return if turned { detach_request.epoch } else { Epoch(0) };
         }
         let Some(key) = view.and_then(|view| view.leader.as_ref()) else { return Epoch(0) };
         let from = self.server.standby.upstream.as_ref().map(|upstream| upstream.member.as_ref());

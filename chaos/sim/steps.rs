@@ -11,7 +11,7 @@ use dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, Time
 use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::{Traffic, WriteDelivery};
-use super::{ANSWER, PATIENCE, PULSE, SOON, World};
+use super::{ANSWER, IDLE_INTERVAL, PATIENCE, SOON, World};
 
 /// Returns the name of a reason, as in the source code.
 pub fn variant(reason: &Reason) -> String {
@@ -23,7 +23,7 @@ impl World {
     /// Runs one cycle of one node.
     pub(super) fn cycle(&mut self, name: &NodeName) {
         let local = self.clock(name);
-        self.node(name).hold_summons(local);
+        self.node(name).keep_detach_request(local);
         let Some(mut seen) = self.nodes[name].observe(local) else { return };
         if let Some(running) = &mut seen.postgres.running {
             running.senders = self.senders(name);
@@ -41,7 +41,7 @@ impl World {
         let wake = self.nodes[name].clock.reaches(ends.map_or(decision.wake, |soft| soft.min(decision.wake)));
         let daemon = self.daemon(name);
         daemon.ended = None;
-        daemon.cycle.wake = wake.min(now + PULSE).max(now + Duration::from_millis(1));
+        daemon.cycle.wake = wake.min(now + IDLE_INTERVAL).max(now + Duration::from_millis(1));
         daemon.memory = std::mem::take(&mut decision.memory);
         self.mark_cycle(name, &seen, &decision);
         let mut done: Vec<String> = Vec::new();
@@ -147,7 +147,7 @@ impl World {
             Step::Fence(_) => self.ask_fencer(name, true),
             Step::ClaimTimeline(claim) => self.claim(name, *claim)?,
             Step::Ask(names) => self.ask(name, names),
-            Step::Summon(names) => self.summon(name, names),
+            Step::AskToDetach(names) => self.ask_to_detach(name, names),
             Step::ReadLineage(of) => {
                 let at = self.now + ANSWER;
                 let daemon = self.daemon(name);
@@ -385,7 +385,7 @@ impl World {
     }
 
     /// Asks members directly to stop replicating from the old leader, and for their status.
-    fn summon(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
+    fn ask_to_detach(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
         let Some(held) = self.daemon(name).lease.held else { return };
         let now = self.now;
         for who in names {
@@ -420,7 +420,7 @@ pub(super) const fn only_asks(step: &Step) -> bool {
     matches!(
         step,
         Step::Ask(_)
-            | Step::Summon(_)
+            | Step::AskToDetach(_)
             | Step::Fence(_)
             | Step::ReadLineage(_)
             | Step::SeekLeave(_)

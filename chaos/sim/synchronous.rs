@@ -19,7 +19,7 @@ use super::server::{SimServer, Wal};
 use super::standby_names::SimStandbyNames;
 
 /// How long some Postgres processes still use the old list.
-const STRAGGLER: Duration = Duration::from_millis(1500);
+const RELOAD_DELAY: Duration = Duration::from_millis(1500);
 
 /// Maximum delay in milliseconds of a write that has had no answer.
 const DELAYED: u64 = 10_000;
@@ -93,7 +93,7 @@ impl World {
             let server = &mut self.node(name).server;
             let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
             server.commits.names_by_hand = None;
-            server.commits.older_names.push((now + STRAGGLER, old));
+            server.commits.older_names.push((now + RELOAD_DELAY, old));
             self.soon(name);
             return Ok(());
         }
@@ -238,7 +238,7 @@ impl World {
             let enough = |wal: &Wal, strangers: bool| {
                 ignored
                     || lists.iter().any(|list| match list {
-                        RequiredAcks::Nobody | RequiredAcks::Foreign => true,
+                        RequiredAcks::NoStandby | RequiredAcks::Foreign => true,
                         RequiredAcks::Forever => false,
                         RequiredAcks::For { names, count } => {
                             names.iter().filter(|standby| has(standby, wal, strangers)).count() >= *count
@@ -262,7 +262,7 @@ impl World {
             self.node(name).server.commits.waiting = waiting;
             let waits = !matches!(
                 self.nodes[name].server.commits.names.wait,
-                RequiredAcks::Nobody | RequiredAcks::Foreign
+                RequiredAcks::NoStandby | RequiredAcks::Foreign
             );
             let promises = self.store.settings.synchronous.mode != SynchronousMode::Off
                 && self.store.records.sync.as_ref().is_some_and(|sync| {

@@ -56,12 +56,12 @@ fn told_of_slots(seen: &Observation, memory: &Memory) -> Option<Decision> {
 }
 
 /// How long a primary that was found running waits for the first answer of the store.
-const FIRST_WORD: Duration = Duration::from_secs(5);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stops a primary without a lease. If the daemon has just started and has not reached the store
 /// yet, it waits up to 5 s first, because the old lease may still be valid.
 fn primary(seen: &Observation, mut memory: Memory) -> Decision {
-    let until = seen.store.seen + FIRST_WORD.min(seen.settings.ttl);
+    let until = seen.store.seen + FIRST_ANSWER_TIMEOUT.min(seen.settings.ttl);
     if seen.store.view.is_none() && seen.now < until {
         return Decision::wait(seen, memory, Reason::StoreNeverSeen).wake_by(until);
     }

@@ -58,7 +58,7 @@ pub enum Step {
     /// Ask these members for their status.
     Ask(BTreeSet<NodeName>),
     /// Ask these standbys to stop replicating from the old leader, and to report their status then.
-    Summon(BTreeSet<NodeName>),
+    AskToDetach(BTreeSet<NodeName>),
     /// Read the timeline history of this member's server.
     ReadLineage(NodeName),
     /// Set the upstream of the standby; `None` stops streaming. Reloads instead of a restart if the
@@ -139,8 +139,8 @@ impl fmt::Display for Step {
                 f.write_str("ask")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
-            Self::Summon(names) => {
-                f.write_str("summon")?;
+            Self::AskToDetach(names) => {
+                f.write_str("ask to detach")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
             Self::SeekVotes { names, .. } => {

@@ -22,7 +22,7 @@ use crate::postgres::files;
 /// Maximum number of decisions that wait for the disk.
 const QUEUE: usize = 128;
 /// How long the daemon waits for the disk before it exits.
-const FAREWELL: Duration = Duration::from_millis(500);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Name of this work in the list of retries.
 const RECORD: &str = "record the node's decisions";
@@ -113,7 +113,7 @@ impl Drop for RecorderChannel {
     fn drop(&mut self) {
         drop(self.queue.take());
         let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if ended.recv_timeout(FAREWELL) == Err(RecvTimeoutError::Timeout) {
+        if ended.recv_timeout(EXIT_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!("the last decisions were not recorded: the disk does not answer");
         }
     }
@@ -123,7 +123,7 @@ impl Drop for RecorderChannel {
 /// An idle leader is recorded only once.
 fn is_news(last: Option<&Decision>, observation: &Observation, decision: &Decision) -> bool {
     let routine = |step: &Step| match step {
-        Step::Ask(_) | Step::Summon(_) => true,
+        Step::Ask(_) | Step::AskToDetach(_) => true,
         Step::Slots(changes) => changes
             .iter()
             .all(|change| matches!(change, SlotChange::Advance(..) | SlotChange::AdvanceLogical { .. })),
@@ -599,7 +599,7 @@ mod tests {
         }
         assert_eq!(lost.load(Ordering::Relaxed), QUEUE as u64);
         drop(recorder);
-        assert!(Moment::now().since(begun) < FAREWELL * 20);
+        assert!(Moment::now().since(begun) < EXIT_TIMEOUT * 20);
         drop(hung);
     }
 }

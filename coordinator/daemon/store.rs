@@ -17,7 +17,7 @@ use crate::node::decisions::SavedMemory;
 use crate::postgres::{Paths, off_loop};
 
 /// How long a member may take to close its log.
-const FAREWELL: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection to the store. Clones share it.
 #[derive(Clone)]
@@ -168,9 +168,9 @@ impl StoreConnection {
     pub async fn close(&self) {
         if let Self::Member(member) = self {
             member.stop();
-            if tokio::time::timeout(FAREWELL, member.ended()).await.is_err() {
+            if tokio::time::timeout(EXIT_TIMEOUT, member.ended()).await.is_err() {
                 tracing::warn!(
-                    "the embedded store did not end within {FAREWELL:?}; what it confirmed is safe"
+                    "the embedded store did not end within {EXIT_TIMEOUT:?}; what it confirmed is safe"
                 );
             }
         }

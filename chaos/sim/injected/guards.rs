@@ -99,7 +99,7 @@ impl World {
                 let key = seen.view().leader.as_ref().map(|key| key.revision);
                 seen.leader_host.fencer.iter_mut().for_each(|answer| answer.fenced = answer.fenced.and(key));
             }
-            InjectedBug::SummonsIgnored => seen.requests.detach = None,
+            InjectedBug::DetachRequestIgnored => seen.requests.detach = None,
             InjectedBug::RefusalForgotten => seen.sync.refused = None,
             InjectedBug::PrimaryForgotten if seen.postgres.process == ProcessState::Gone => {
                 if let DataDirState::Present(control) = &mut seen.storage.data {

@@ -34,7 +34,7 @@ pub enum InjectedBug {
     /// The WAL of a standby does not belong to its timeline number.
     TwinTimeline,
     /// Commits do not wait for standbys, although the settings require it.
-    NobodyWaits,
+    CommitsDoNotWait,
     /// A candidate ignores the sync record.
     RecordForgotten,
     /// A candidate ignores its promise to a leader that continues without the store.
@@ -108,7 +108,7 @@ pub enum InjectedBug {
     /// The vote of a member counts although it still acknowledges commits of the old leader.
     FormerLeaderHeeded,
     /// A standby that cannot reach the store continues to replicate from the old leader.
-    SummonsIgnored,
+    DetachRequestIgnored,
     /// A new cluster is created without asking the other members for data.
     DataUnasked,
     /// After a store outage a leader takes writes again, and its first commits do not wait for
@@ -177,7 +177,7 @@ pub const FOUND_AT_RANDOM: [InjectedBug; 20] = [
     InjectedBug::LeaseEndsEarly,
     InjectedBug::ProofSkipped,
     InjectedBug::EpochReused,
-    InjectedBug::NobodyWaits,
+    InjectedBug::CommitsDoNotWait,
     InjectedBug::RecordForgotten,
     InjectedBug::QuorumForgotten,
     InjectedBug::ListAssumed,
@@ -237,7 +237,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
     (InjectedBug::CloneOverData, "wait 2s", "over data"),
     (InjectedBug::TwinTimeline, "wait 2s", "their histories are not the same"),
     (
-        InjectedBug::NobodyWaits,
+        InjectedBug::CommitsDoNotWait,
         "set synchronous_mode=on\nwait 10s\ncut n1 n2\ncut n1 n3\nwrite n1 100\nkill n1\nheal\nwait 40s",
         "lacks a commit",
     ),
@@ -296,7 +296,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
         "lacks a commit",
     ),
     (InjectedBug::FormerLeaderHeeded, "scenario synchronous-quorum-key-deleted", "lacks a commit"),
-    (InjectedBug::SummonsIgnored, "scenario synchronous-quorum-voter-called", "lacks a commit"),
+    (InjectedBug::DetachRequestIgnored, "scenario synchronous-quorum-voter-called", "lacks a commit"),
     (
         InjectedBug::WritesOnAlone,
         "set synchronous_mode=on\nwait 10s\nstore down\nwait 25s\nstore up\nwait 600ms\npartition n1\nwait 200ms\nwrite n1 100\nkill n1\nwait 60s",

@@ -10,7 +10,7 @@ use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 /// How long to wait until a process reaches the limit.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How often the kernel's counters are read.
-const GLANCE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sets the limit. Memory that the processes already use does not count.
 ///
@@ -24,7 +24,7 @@ pub async fn squeeze(field: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow
     let refused = || group.count("memory.failcnt", "") + group.count("memory.events", "max ");
     let noticed = async {
         while refused() == 0 {
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let name = &field.node(index)?.name;

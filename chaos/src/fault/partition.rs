@@ -16,7 +16,7 @@ use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long a repaired connection may take to work again. TCP retries at growing intervals.
-const MENDED: Duration = Duration::from_secs(10);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is cut, seen from the target node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ pub async fn mend(field: &FaultedCluster, number: u32) -> anyhow::Result<()> {
         .copied()
         .find(|cut| matches!(cut.to, Host::Store(_)) && matches!(cut.from, Host::Node(_)));
     let Some(probe) = probe else { return Ok(()) };
-    let carries = until(MENDED, "a mended line to carry again", async || {
+    let carries = until(RECONNECT_TIMEOUT, "a mended line to carry again", async || {
         let open = answers(field, &[probe]).await?;
         Ok(open.first().copied().unwrap_or_default().then_some(()))
     });

@@ -23,7 +23,7 @@ const SEEN: Duration = Duration::from_secs(5);
 /// How long to wait for a short-lived process.
 const APPEARS: Duration = Duration::from_secs(40);
 /// How often to look for it. Some processes run only for milliseconds.
-const GLANCE: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A process or thread of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,7 +159,7 @@ async fn appears(node: &ClusterNode, part: NodeProcess, limit: Duration) -> Opti
         if dcs::Moment::now() > deadline {
             return None;
         }
-        tokio::time::sleep(GLANCE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -298,7 +298,7 @@ impl StoppedThread {
             let _sent = said.send(attached.map(|_| ()));
             // If the process is killed, this thread must collect its exit status. Otherwise the
             // parent waits forever.
-            while is_held && wait.recv_timeout(10 * GLANCE) == Err(RecvTimeoutError::Timeout) {
+            while is_held && wait.recv_timeout(10 * POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if waitpid(tid, Some(WaitPidFlag::__WALL | WaitPidFlag::WNOHANG))
                     != Ok(WaitStatus::StillAlive)
                 {

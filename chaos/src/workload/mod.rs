@@ -32,7 +32,7 @@ const CONNECT: Duration = Duration::from_millis(500);
 /// Timeout of one insert. After it the result is unknown.
 const INSERT: Duration = Duration::from_secs(2);
 /// Pause after every server has refused, to leave CPU time for the recovery.
-const BREATH: Duration = Duration::from_millis(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(3);
 /// Number of acknowledged writes that show that writes work. It is low enough for slow machines.
 const ENOUGH: usize = 30;
 
@@ -271,7 +271,7 @@ impl WorkloadClient {
             at = (at + 1) % self.servers.len().max(1);
             if refused >= self.servers.len() {
                 refused = 0;
-                tokio::time::sleep(BREATH).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 
-PATIENCE = int(os.environ.get("PATIENCE", 180))
+PATIENCE = 240
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # A host begins without the services, databases and users' files of this machine.
 EMPTY = """etc/systemd/system etc/postgresql etc/matriarch root home

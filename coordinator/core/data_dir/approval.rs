@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use config::UserRight;
 
 /// How far the wall clock may go back during a request before it counts as wrong.
-const SLIP: Duration = Duration::from_secs(2);
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Who must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -193,7 +193,7 @@ pub enum ApprovalDenial {
     /// The role of the requester is read-only.
     MayNotAsk,
     /// The request needs two people, but it came from the shared login.
-    NobodyAsks,
+    UnnamedRequester,
     /// The reason is missing.
     NoReason,
     /// There is no approval yet.
@@ -226,7 +226,7 @@ impl fmt::Display for ApprovalDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::MayNotAsk => "this user may only look: ask as one with the role operate or approve",
-            Self::NobodyAsks => {
+            Self::UnnamedRequester => {
                 "this takes two people, and the shared login does not identify a person: ask as a user of your own, with matriarchctl --user NAME"
             }
             Self::NoReason => "a reason is missing: say why this has to be done",
@@ -276,7 +276,7 @@ pub fn judge(
         return Ok(());
     }
     if request.level == ApprovalLevel::TwoPerson && request.requester.name.is_none() {
-        return Err(ApprovalDenial::NobodyAsks);
+        return Err(ApprovalDenial::UnnamedRequester);
     }
     if request.level == ApprovalLevel::TwoPerson && request.reason.trim().is_empty() {
         return Err(ApprovalDenial::NoReason);
@@ -329,7 +329,7 @@ pub fn lasts(since: &Clocks, span: Duration, now: &Clocks) -> Result<(), Approva
     if now.boot != since.boot {
         return Err(ApprovalDenial::Restarted);
     }
-    let back = i64::try_from(SLIP.as_secs()).unwrap_or(0);
+    let back = i64::try_from(CLOCK_TOLERANCE.as_secs()).unwrap_or(0);
     if now.moment < since.moment || now.wall < since.wall.saturating_sub(back) {
         return Err(ApprovalDenial::ClockSetBack);
     }

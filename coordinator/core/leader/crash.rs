@@ -88,7 +88,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
     let because = match too_slow(seen, control) {
-        true => Reason::NobodyInstead { obstacles: candidates::obstacles_text(seen) },
+        true => Reason::NoOtherCandidate { obstacles: candidates::obstacles_text(seen) },
         false => Reason::CrashRestart { to_recover: control.to_recover },
     };
     let start = match control.state {

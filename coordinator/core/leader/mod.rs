@@ -206,7 +206,7 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
         }
         (None, Some(due)) if due > 0 => Decision::act(seen, memory, Reason::HandOverScheduled, steps)
             .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),
-        _ if sync.blocked => Decision::act(seen, memory, Reason::NobodyAcknowledges, steps),
+        _ if sync.blocked => Decision::act(seen, memory, Reason::NoSynchronousStandby, steps),
         _ => {
             let because = switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Leading);
             Decision::act(seen, memory, because, steps)

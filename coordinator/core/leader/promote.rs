@@ -23,7 +23,7 @@ use crate::{failsafe, peers, replica, step_down, timeline};
 /// with time.
 const TURNING: Duration = Duration::from_millis(20);
 /// A member that has not switched by then may not reach the store, so this node asks it directly.
-const UNHEARD: Duration = Duration::from_millis(100);
+const DETACH_REQUEST_DELAY: Duration = Duration::from_millis(100);
 
 /// A promotion failed and the lease is lost. Stops the server, because Postgres may still complete
 /// the promotion while another member leads.
@@ -97,7 +97,7 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
                 |name: &NodeName| seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < pause);
             turning.retain(|name| !lately(name));
             let asked = match peers::ask(seen, turning) {
-                Some(Step::Ask(names)) if held >= UNHEARD => Some(Step::Summon(names)),
+                Some(Step::Ask(names)) if held >= DETACH_REQUEST_DELAY => Some(Step::AskToDetach(names)),
                 asked => asked,
             };
             Decision::act(seen, memory, Reason::PromoteWithLease, asked).wake_by(seen.now + pause)

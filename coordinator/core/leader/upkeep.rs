@@ -14,7 +14,7 @@ use crate::step::Step;
 use crate::task::Task;
 
 /// Pause before `history` is written again if the view does not show the last write.
-const CHRONICLE_AGAIN: Duration = Duration::from_secs(2);
+const HISTORY_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Repairs shared records, maintains slots, and runs the checkpoint that `pg_rewind` on other
 /// members needs.
@@ -34,10 +34,9 @@ pub fn upkeep(
     }
     // Timeline 1 has no history to write.
     let first = running.timeline.0 <= 1 && view.history.is_none();
-    let lately = memory
-        .leader
-        .history_written
-        .is_some_and(|(timeline, at)| timeline == running.timeline && seen.now.since(at) < CHRONICLE_AGAIN);
+    let lately = memory.leader.history_written.is_some_and(|(timeline, at)| {
+        timeline == running.timeline && seen.now.since(at) < HISTORY_RETRY_PAUSE
+    });
     if view.timeline() != running.timeline && running.timeline.0 > 0 && !first && !lately {
         memory.leader.history_written = Some((running.timeline, seen.now));
         steps.push(Step::WriteHistory);

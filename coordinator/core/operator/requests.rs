@@ -79,7 +79,7 @@ fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Op
             };
             let because = match &step {
                 Step::Answer(_, reply) => Reason::Declined(reply.to_string()),
-                _ => Reason::AskCustody,
+                _ => Reason::CheckBeforeReinit,
             };
             Some(Decision::act(seen, memory.clone(), because, [step]))
         }

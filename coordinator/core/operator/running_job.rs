@@ -105,12 +105,12 @@ fn is_held_up(seen: &Observation, job: &Job) -> bool {
 }
 
 /// A repeated repair that has run for less than this may still fail at once, as it did before.
-const YOUNG: Duration = Duration::from_secs(10);
+const EARLY_FAILURE_TIME: Duration = Duration::from_secs(10);
 
 /// Returns true if the job repeats a failed repair and has just begun. Then an operator's request
 /// goes first.
 fn gives_way(seen: &Observation, memory: &Memory, job: &Job, consent: &ReinitCheck) -> bool {
-    let begun = *consent != ReinitCheck::Unasked || seen.now.since(job.since) < YOUNG;
+    let begun = *consent != ReinitCheck::Unasked || seen.now.since(job.since) < EARLY_FAILURE_TIME;
     joins(&job.task) && memory.failed(joins).is_some() && begun
 }
 

@@ -50,7 +50,7 @@ pub enum Reason {
     StoreAwayReplica,
     /// A new leader has asked this standby to stop replicating from the old one. The store does not
     /// show the new leader yet.
-    Summoned(NodeName),
+    AskedToDetach(NodeName),
     // identity
     /// The data directory belongs to another cluster.
     WrongCluster {
@@ -97,12 +97,12 @@ pub enum Reason {
     /// This node is the leader, and all is well.
     Leading,
     /// This node is the leader, but commits wait because no synchronous standby is available.
-    NobodyAcknowledges,
+    NoSynchronousStandby,
     /// Postgres has restarted after a crash. Clients must wait until enough synchronous standbys
     /// have the data that they could read.
     NotAdmitted {
         /// The standbys that this leader waits for.
-        whom: String,
+        standbys: String,
         /// Missing WAL of the slowest one in bytes, rounded up to a power of two. `None`: too few
         /// standbys stream.
         lacks: Option<u64>,
@@ -128,7 +128,7 @@ pub enum Reason {
     },
     /// Postgres ended unexpectedly. It is started again although this takes too long, because no
     /// other member can lead.
-    NobodyInstead {
+    NoOtherCandidate {
         /// The obstacle of each member, in one sentence.
         obstacles: String,
     },
@@ -323,7 +323,7 @@ pub enum Reason {
     /// An operator requested a new copy of the data.
     Reinitialize,
     /// An operator requested a new copy, and this node checks first if the old data may be removed.
-    AskCustody,
+    CheckBeforeReinit,
     /// The request of an operator was refused.
     Declined(String),
     /// A safety setting of the cluster does not work here, so this node must not be leader.
@@ -374,7 +374,7 @@ impl Reason {
             | Self::CancelJob
             | Self::Restart
             | Self::Reinitialize
-            | Self::AskCustody
+            | Self::CheckBeforeReinit
             | Self::Declined(_)
             | Self::StoreNeverSeen
             | Self::StoreAwayLeaseHolds

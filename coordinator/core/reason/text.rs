@@ -39,7 +39,7 @@ impl fmt::Display for Reason {
                 if *needed == 1 { "" } else { "s" }
             ),
             Self::StoreAwayReplica => f.write_str("the store does not answer; going on as a replica"),
-            Self::Summoned(leader) => write!(
+            Self::AskedToDetach(leader) => write!(
                 f,
                 "{leader} reports that it is the new leader, but the store does not show this yet: replication stops until it does"
             ),
@@ -65,10 +65,10 @@ impl fmt::Display for Reason {
             Self::RestoreFailed(why) => write!(f, "no data here and there is no leader, and no replica could be made without a leader: {why}"),
             Self::NothingToOffer => f.write_str("waiting for a leader to clone from: the cluster is initialised and this node has no data"),
             Self::Leading => f.write_str("no action. I am the leader with the lock"),
-            Self::NobodyAcknowledges => f.write_str(
+            Self::NoSynchronousStandby => f.write_str(
                 "I am the leader with the lock, and commits wait: no standby can acknowledge them (synchronous_mode_strict)",
             ),
-            Self::NotAdmitted { whom, lacks } => not_admitted(f, whom, *lacks),
+            Self::NotAdmitted { standbys, lacks } => not_admitted(f, standbys, *lacks),
             Self::Admitting { failed: true } => f.write_str("restarting Postgres to let clients in has failed, as the log says, and is tried again in a moment; so far only replication and the superuser are let in"),
             Self::Admitting { failed: false } => f.write_str("restarting Postgres to let clients in: what they may read is on the synchronous standbys as well, or synchronous_mode_strict is off"),
             Self::LeaseWithoutRight(obstacle) => {
@@ -77,7 +77,7 @@ impl fmt::Display for Reason {
             Self::PromoteWithLease => f.write_str("promoting: the lease is mine"),
             Self::Promoting => f.write_str("waiting for the promotion to end"),
             Self::TakeBackOwnKey => f.write_str("the leader key names me under an earlier lease: putting it under mine"),
-            Self::NobodyInstead { obstacles } => write!(
+            Self::NoOtherCandidate { obstacles } => write!(
                 f,
                 "Postgres ended on its own: starting it again under the lease although that takes longer than primary_start_timeout, since no other member can lead ({obstacles})"
             ),
@@ -170,7 +170,7 @@ impl fmt::Display for Reason {
             Self::PausedReleaseLease => f.write_str("PAUSE: releasing the lease, I am not a primary"),
             Self::Restart => f.write_str("restart in progress, an operator asked for it"),
             Self::Reinitialize => f.write_str("reinitialize in progress, an operator asked for it"),
-            Self::AskCustody => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
+            Self::CheckBeforeReinit => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),
             Self::Withheld(why) => write!(f, "this node may not lead any more: {why}"),
             Self::Stopping => f.write_str("shutting down: an operator stopped the daemon"),
@@ -188,10 +188,10 @@ fn wrong_cluster(f: &mut fmt::Formatter<'_>, here: SystemId, cluster: SystemId) 
     )
 }
 
-fn not_admitted(f: &mut fmt::Formatter<'_>, whom: &str, lacks: Option<u64>) -> fmt::Result {
+fn not_admitted(f: &mut fmt::Formatter<'_>, standbys: &str, lacks: Option<u64>) -> fmt::Result {
     write!(
         f,
-        "I am the leader with the lock; clients are not let in before what they may read after the crash is on {whom} as well (synchronous_mode_strict): "
+        "I am the leader with the lock; clients are not let in before what they may read after the crash is on {standbys} as well (synchronous_mode_strict): "
     )?;
     match lacks {
         Some(bytes) => write!(f, "at most {bytes} bytes to go"),

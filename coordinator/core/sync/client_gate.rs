@@ -80,8 +80,8 @@ pub fn judge(
     memory.sync.closed_server = Some(ClosedServer { epoch, until });
     let verdict = match voters(seen, view).filter(|_| strict(seen)) {
         _ if strict(seen) && unknown(seen, view) => {
-            let whom = String::from("the synchronous standbys");
-            GateVerdict::Hold(Reason::NotAdmitted { whom, lacks: Some(0) })
+            let standbys = String::from("the synchronous standbys");
+            GateVerdict::Hold(Reason::NotAdmitted { standbys, lacks: Some(0) })
         }
         None => GateVerdict::Admit,
         Some(record) => match lacking(seen, running, record, until) {
@@ -143,8 +143,8 @@ fn short(
         return None;
     }
     let list = names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let whom = if count < names.len() { format!("{count} of {list}") } else { list };
+    let standbys = if count < names.len() { format!("{count} of {list}") } else { list };
     // Round up, so that the log gets a new line only when the difference has halved.
     let rounded = |bytes: u64| bytes.checked_next_power_of_two().unwrap_or(u64::MAX);
-    Some(Reason::NotAdmitted { whom, lacks: last.map(|last| rounded(until.ahead_of(last))) })
+    Some(Reason::NotAdmitted { standbys, lacks: last.map(|last| rounded(until.ahead_of(last))) })
 }

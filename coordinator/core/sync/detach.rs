@@ -16,7 +16,7 @@ pub fn obey(seen: &Observation, memory: &Memory) -> Option<Decision> {
     if !stands || seen.settings.pause || seen.holds_lease() || seen.standby().is_none() {
         return None;
     }
-    let because = Reason::Summoned(request.leader.clone());
+    let because = Reason::AskedToDetach(request.leader.clone());
     // After a restart of the daemon, the Postgres settings may still name an upstream.
     let receives = request.turned.is_none() || seen.postgres.upstream.is_some();
     let follow = receives.then_some(Step::Follow(None));

@@ -40,7 +40,7 @@ use alloc::collections::BTreeSet;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequiredAcks<N: Ord> {
     /// No standby.
-    Nobody,
+    NoStandby,
     /// Any `count` of these standbys; `count` is at least 1.
     For {
         /// The standbys.
@@ -59,14 +59,14 @@ impl<N: Ord + Clone> RequiredAcks<N> {
     #[must_use]
     pub fn of(names: BTreeSet<N>, count: usize) -> Self {
         let count = count.min(names.len());
-        if count == 0 { Self::Nobody } else { Self::For { names, count } }
+        if count == 0 { Self::NoStandby } else { Self::For { names, count } }
     }
 
     /// Minimum number of `voters` that have each commit acknowledged under this list.
     #[must_use]
     pub fn holders(&self, voters: &BTreeSet<N>) -> usize {
         match self {
-            Self::Nobody | Self::Foreign => 0,
+            Self::NoStandby | Self::Foreign => 0,
             Self::For { names, count } => count.saturating_sub(names.difference(voters).count()),
             // No commit is acknowledged under this list.
             Self::Forever => voters.len(),
@@ -168,7 +168,7 @@ fn target<N: Ord + Clone>(now: &SyncSituation<N>) -> RequiredAcks<N> {
         return RequiredAcks::of(now.wanted.clone(), count.max(1));
     }
     match &now.wait {
-        _ if !now.strict => RequiredAcks::Nobody,
+        _ if !now.strict => RequiredAcks::NoStandby,
         // No standby is connected. Those that acknowledged last have every commit, so keep them in
         // the list.
         RequiredAcks::For { names, .. } if names.is_disjoint(&now.barred) => now.wait.clone(),

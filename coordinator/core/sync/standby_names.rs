@@ -43,7 +43,7 @@ pub fn of_standby(settings: &ClusterConfig) -> Option<String> {
 pub fn of_record(settings: &ClusterConfig, record: &SyncState) -> Option<String> {
     of_standby(settings).filter(String::is_empty)?;
     let all = RequiredAcks::of(record.standbys.clone(), record.standbys.len());
-    (all != RequiredAcks::Nobody).then(|| text(&all, settings.synchronous.mode == SynchronousMode::Quorum))
+    (all != RequiredAcks::NoStandby).then(|| text(&all, settings.synchronous.mode == SynchronousMode::Quorum))
 }
 
 /// Returns the value of the setting (as in Patroni); quorum mode uses `ANY`.
@@ -52,7 +52,7 @@ pub fn text(wait: &RequiredAcks<String>, any: bool) -> String {
     let listed =
         |names: &BTreeSet<String>| names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(",");
     match wait {
-        RequiredAcks::Nobody | RequiredAcks::Foreign => String::new(),
+        RequiredAcks::NoStandby | RequiredAcks::Foreign => String::new(),
         RequiredAcks::Forever if any => format!("ANY 1 ({PLACEHOLDER})"),
         RequiredAcks::Forever => PLACEHOLDER.to_string(),
         RequiredAcks::For { names, count } if any => format!("ANY {count} ({})", listed(names)),
@@ -67,7 +67,7 @@ pub fn text(wait: &RequiredAcks<String>, any: bool) -> String {
 pub fn read(text: &str) -> RequiredAcks<String> {
     let text = text.trim();
     if text.is_empty() {
-        return RequiredAcks::Nobody;
+        return RequiredAcks::NoStandby;
     }
     parse(text).unwrap_or(RequiredAcks::Foreign)
 }
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(text(&of(&["n1"], 1), true), "ANY 1 (n1)");
         assert_eq!(text(&of(&["node-1", "First"], 2), false), "2 (\"First\",\"node-1\")");
         assert_eq!(text(&of(&["1a", "a\"b"], 2), false), "2 (\"1a\",\"a\"\"b\")");
-        assert_eq!(text(&RequiredAcks::Nobody, true), "");
+        assert_eq!(text(&RequiredAcks::NoStandby, true), "");
         assert_eq!(text(&RequiredAcks::Forever, true), "ANY 1 (__patroni_strict_sync_replica_placeholder__)");
     }
 
@@ -208,7 +208,7 @@ mod tests {
             assert_eq!(read(&text(&wait, true)), wait);
         }
         assert_eq!(read(&text(&of(&["n1", "n2", "n3"], 2), true)), of(&["n1", "n2", "n3"], 2));
-        assert_eq!(read(" "), RequiredAcks::Nobody);
+        assert_eq!(read(" "), RequiredAcks::NoStandby);
         assert_eq!(read("FIRST 2 (n1, n2)"), of(&["n1", "n2"], 2));
     }
 

@@ -64,7 +64,7 @@ fn small(number: usize) -> u8 {
 
 fn list(wait: &RequiredAcks<u8>) -> CompactList {
     match wait {
-        RequiredAcks::Nobody | RequiredAcks::Foreign => CompactList(0, 0, false),
+        RequiredAcks::NoStandby | RequiredAcks::Foreign => CompactList(0, 0, false),
         RequiredAcks::For { names, count } => CompactList(mask(names), small(*count), false),
         RequiredAcks::Forever => CompactList(0, 0, true),
     }
@@ -222,8 +222,9 @@ fn converges(seen: VisibleState, wish: &ModelTarget) -> Result<usize, String> {
     let fulfilled = now.voters.names == now.wanted
         && now.voters.quorum == now.wanted.len() - count
         && now.wait == RequiredAcks::of(now.wanted.clone(), count);
-    let blocked =
-        wish.wanted == 0 && wish.strict && !matches!(now.wait, RequiredAcks::Nobody | RequiredAcks::Foreign);
+    let blocked = wish.wanted == 0
+        && wish.strict
+        && !matches!(now.wait, RequiredAcks::NoStandby | RequiredAcks::Foreign);
     (changes < 12 && (fulfilled || blocked))
         .then_some(changes)
         .ok_or_else(|| alloc::format!("{seen:?}\n{wish:?}\nends as {now:#?} after {changes} changes"))
@@ -326,5 +327,5 @@ fn the_last_synchronous_standby_stays_a_candidate_in_strict_mode() {
     let lenient = SyncSituation { strict: false, ..barred };
     assert_eq!(next(&lenient), Some(SyncChange::Record(SyncVoters::empty())));
     let after = SyncSituation { voters: SyncVoters::empty(), ..lenient };
-    assert_eq!(next(&after), Some(SyncChange::Names(RequiredAcks::Nobody)));
+    assert_eq!(next(&after), Some(SyncChange::Names(RequiredAcks::NoStandby)));
 }

@@ -19,7 +19,7 @@ use crate::postgres::{Paths, controldata, files, off_loop, promote, waldump};
 /// How many timeline numbers below the present one are checked, at most.
 const NUMBERS: u32 = 200;
 /// Time between two looks at the archiver.
-const GLANCE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time to wait until Postgres has archived the history file of its new timeline.
 const HISTORY: Duration = Duration::from_secs(10);
 
@@ -122,7 +122,7 @@ impl WalArchive<'_> {
                 if !off_loop(move || ready.try_exists()).await? {
                     return anyhow::Ok(());
                 }
-                tokio::time::sleep(GLANCE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(HISTORY, archived)

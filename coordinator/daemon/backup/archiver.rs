@@ -8,7 +8,7 @@ use crate::postgres::ConnectTarget;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
 /// Time between two questions.
-const GLANCE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limits for short statements. A commit may wait for a synchronous standby.
 pub(super) const PATIENT: SessionTimeouts =
     SessionTimeouts { deadline: Duration::from_secs(60), statement_timeout: Duration::from_secs(60) };
@@ -48,7 +48,7 @@ pub(super) async fn wait_for(
     );
     let archived = async {
         while value(session, &sql).await? != "t" {
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };

@@ -26,7 +26,7 @@ use crate::settings::Settings;
 /// Port in the name of the socket.
 const PORT: u16 = 5433;
 /// Time between two looks at the size of the copy.
-const WEIGH: Duration = Duration::from_secs(2);
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The file that names the directory of a drill. It exists as long as that directory.
 fn note(settings: &Settings) -> PathBuf {
@@ -194,7 +194,7 @@ impl RestoreDrill<'_> {
         let reserve = self.settings.postgres.matriarch.min_free_space;
         let is_limited = self.backup.drill.max_size.is_some();
         loop {
-            tokio::time::sleep(WEIGH).await;
+            tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
             let paths = server.paths.clone();
             let measured = off_loop(move || {
                 // The server removes files while they are counted. The next look counts again.

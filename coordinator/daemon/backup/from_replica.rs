@@ -14,7 +14,7 @@ use crate::jobs::JobContext;
 use crate::settings::Settings;
 
 /// Time between two questions to the replica, and the time limit for its answer.
-const GLANCE: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica that has not answered for this time is given up. pgBackRest would wait for 30 minutes.
 const SILENT: Duration = Duration::from_secs(10);
 
@@ -77,8 +77,8 @@ async fn from_member(
     let falls_silent = async {
         let mut answered = Moment::now();
         while Moment::now().since(answered) < SILENT {
-            tokio::time::sleep(GLANCE).await;
-            if client.ask("GET", &url, None, GLANCE).await.is_ok() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if client.ask("GET", &url, None, CHECK_INTERVAL).await.is_ok() {
                 answered = Moment::now();
             }
         }

@@ -25,7 +25,7 @@ use crate::settings::{Settings, login};
 /// Time to wait for processes of the copy to end.
 const STOP: Duration = Duration::from_secs(30);
 /// Time between two looks at the recovery.
-const GLANCE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONF: &str = "matriarch.copy.conf";
 const HBA: &str = "matriarch.copy.hba.conf";
 
@@ -188,7 +188,7 @@ impl ScratchServer {
             {
                 return at.clone();
             }
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

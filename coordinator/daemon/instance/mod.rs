@@ -21,7 +21,7 @@ use crate::settings::Settings;
 
 /// How often the server is checked without an event. REST requests trigger a new check if the last
 /// one is old.
-const PULSE: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The same, if its WAL position has not changed.
 const CALM: Duration = Duration::from_secs(2);
 /// The same, if it has just refused a connection or not answered.
@@ -32,7 +32,7 @@ const LOOK: Duration = Duration::from_millis(400);
 /// still answer while no client can connect (F38). Two connection tests fail in this time.
 const SHUT: Duration = Duration::from_secs(1);
 /// How often the connection to a primary is tested.
-const KNOCK: Duration = Duration::from_millis(300);
+const CONNECTION_TEST_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the last status of a primary is valid without an event: almost two checks.
 const ANSWER: Duration = Duration::from_millis(1900);
 /// The same if nothing is written. It is as long as the data directory check (`disk`).
@@ -172,7 +172,7 @@ impl Instance {
         let lets_in = self.health.refusing_since.is_none() && self.health.locked_out.is_none();
         match &self.look {
             Some((_, look)) if self.wal.unchanged && (look.in_recovery || (lets_in && !waits)) => CALM,
-            Some(_) if lets_in => PULSE,
+            Some(_) if lets_in => QUERY_INTERVAL,
             _ => DOUBT,
         }
     }
@@ -438,7 +438,7 @@ impl Instance {
 
     /// The last time at which the server accepted a new connection, at most `now`.
     async fn knock(&mut self, settings: &Settings, now: Moment) -> Moment {
-        if now.since(self.health.last_connected) >= KNOCK {
+        if now.since(self.health.last_connected) >= CONNECTION_TEST_INTERVAL {
             match status_query::knock(&settings.local(), LOOK).await {
                 Ok(()) => (self.health.last_connected, self.health.refusing_since) = (now, None),
                 Err(_) => self.health.refusing_since = self.health.refusing_since.or(Some(now)),

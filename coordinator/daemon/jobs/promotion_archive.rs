@@ -20,7 +20,7 @@ const STREAMED: Duration = Duration::from_secs(3);
 /// Time to wait for the archive otherwise. It probably has WAL that this standby lacks.
 const BEHIND: Duration = Duration::from_secs(60);
 /// Time between two looks for a `restore_command` that still runs.
-const GLANCE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The file that makes `restore_command` fail at once. Dropping this value removes it.
 pub struct SkippedArchive {
@@ -124,7 +124,7 @@ pub(super) async fn during<T>(
 ) -> T {
     tokio::pin!(promotion);
     while skipped.is_some() {
-        if let Ok(promoted) = tokio::time::timeout(GLANCE, &mut promotion).await {
+        if let Ok(promoted) = tokio::time::timeout(POLL_INTERVAL, &mut promotion).await {
             return promoted;
         }
         if let Err(error) = process::kill_programs_of_shell(paths, config::UNLESS_PROMOTING) {

@@ -21,7 +21,7 @@ use crate::postgres::conninfo::write_pgpass;
 use crate::postgres::controldata::{ControlError, DbState};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::waldump::GLANCE;
+use crate::postgres::waldump::READ_TIMEOUT;
 use crate::postgres::{
     ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, off_loop, process, query, replication,
     start_stop, waldump,
@@ -191,12 +191,12 @@ async fn snapshot(
 /// Time limit for a rewind. The job can be cancelled earlier; this only ends a program that hangs.
 const DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs crash recovery in single-user mode, so that no client can connect (P230). `_capsule` proves
+/// Runs crash recovery in single-user mode, so that no client can connect (P230). `_saved_wal` proves
 /// that the WAL was copied before.
 pub async fn run_crash_recovery(
     paths: &Paths,
     stopped: &Stopped,
-    _capsule: &WalBackup,
+    _saved_wal: &WalBackup,
     archive_command: Option<&str>,
     deadline: Duration,
 ) -> Result<(), RewindError> {
@@ -328,7 +328,7 @@ pub async fn run_pg_rewind(
 /// not started.
 async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOptions) -> Result<(), RewindError> {
     right_proof(paths, stopped)?;
-    Program::new(paths.program("pg_rewind")).arg("--version").run(GLANCE).await?;
+    Program::new(paths.program("pg_rewind")).arg("--version").run(READ_TIMEOUT).await?;
     match &order.archive_command {
         Some(command) => {
             let restore = order.restore_command.as_deref();

@@ -74,7 +74,7 @@ pub fn start(log: &LogConfig) -> anyhow::Result<LogFlush> {
 /// Maximum number of lines in the queue.
 const WAITING: usize = 1024;
 /// How long the daemon waits for its last lines before it exits.
-const FAREWELL: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends lines to the writing thread.
 #[derive(Clone)]
@@ -93,11 +93,11 @@ pub struct LogFlush {
 }
 
 impl LogFlush {
-    /// Waits until all lines are written, at most [`FAREWELL`].
+    /// Waits until all lines are written, at most [`EXIT_TIMEOUT`].
     pub fn flush(self) {
         // An empty line marks the end. If the queue is full, do not wait.
         if self.lines.queue.try_send(Vec::new()).is_ok() {
-            let _ = self.written.recv_timeout(FAREWELL);
+            let _ = self.written.recv_timeout(EXIT_TIMEOUT);
         }
     }
 }

@@ -293,7 +293,7 @@ fn needs_a_person(because: &Reason) -> bool {
             | Reason::OldKey(_)
             | Reason::RecordsLost
             | Reason::StoreAwayStepDown
-            | Reason::NobodyAcknowledges
+            | Reason::NoSynchronousStandby
             | Reason::NotAdmitted { .. }
             | Reason::HandOverImpossible(_)
             | Reason::PrimarySilent
@@ -310,10 +310,10 @@ fn line(because: &Reason, me: &NodeName, standby_cluster: bool) -> String {
         Reason::Leading => format!("no action. I am ({me}), the leader with the lock"),
         Reason::StandbyLeading => format!("no action. I am ({me}), the standby leader with the lock"),
         Reason::Following(leader) => {
-            let whom = if standby_cluster { "standby leader" } else { "leader" };
-            format!("no action. I am ({me}), a secondary, and following a {whom} ({leader})")
+            let role = if standby_cluster { "standby leader" } else { "leader" };
+            format!("no action. I am ({me}), a secondary, and following a {role} ({leader})")
         }
-        Reason::NobodyAcknowledges => {
+        Reason::NoSynchronousStandby => {
             format!("{because}. No active replication connections and synchronous_mode_strict is requested")
         }
         Reason::PrimaryStillWrites => format!("{because}: wal position moved since last heart beat loop"),
@@ -599,7 +599,7 @@ mod log_decision_tests {
     #[test]
     fn what_makes_clients_wait_is_told_in_patronis_words_too() {
         let me = NodeName::new("n1").unwrap();
-        let blocked = line(&Reason::NobodyAcknowledges, &me, false);
+        let blocked = line(&Reason::NoSynchronousStandby, &me, false);
         assert!(blocked.contains("commits wait"), "{blocked}");
         assert!(
             blocked.ends_with("No active replication connections and synchronous_mode_strict is requested")

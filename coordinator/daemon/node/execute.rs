@@ -82,7 +82,7 @@ impl Node {
     }
 
     async fn step(&mut self, step: &Step) -> anyhow::Result<()> {
-        if !matches!(step, Step::Ask(_) | Step::Summon(_)) {
+        if !matches!(step, Step::Ask(_) | Step::AskToDetach(_)) {
             tracing::debug!("step: {step}");
         }
         match step {
@@ -155,11 +155,11 @@ impl Node {
                 self.store.dcs.clear_failover(Some(*revision)).await?;
             }
             Step::Ask(names) => self.members.peers.ask(names, None),
-            Step::Summon(names) => {
+            Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;
-                let summons = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
-                self.members.peers.ask(names, summons.as_ref());
+                let detach_request = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
+                self.members.peers.ask(names, detach_request.as_ref());
             }
             Step::SeekLeave(names) => self.seek_leave(names),
             Step::SeekVotes { names, epoch } => self.seek_votes(names, *epoch),

@@ -48,9 +48,9 @@ impl Peers {
         self.answers.clone()
     }
 
-    /// Asks these members for their current status. If `summons` is set, it is sent first: it asks
+    /// Asks these members for their current status. If `detach_request` is set, it is sent first: it asks
     /// the standby to stop replicating from an old leader.
-    pub fn ask(&mut self, names: &BTreeSet<NodeName>, summons: Option<&Value>) {
+    pub fn ask(&mut self, names: &BTreeSet<NodeName>, detach_request: Option<&Value>) {
         for name in names {
             if self.answers.get(name).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
                 continue;
@@ -62,11 +62,11 @@ impl Peers {
             };
             self.note(name.clone(), Peer { asked, answer: PeerReply::Waiting });
             let (client, name, scope) = (self.client.clone(), name.clone(), self.scope.clone());
-            let summons = summons.cloned();
+            let detach_request = detach_request.cloned();
             self.open.spawn(async move {
-                if let Some(summons) = summons {
+                if let Some(detach_request) = detach_request {
                     // The status shows if the standby has obeyed.
-                    let _ = client.ask("POST", &summons_url(&url), Some(&summons), PATIENCE).await;
+                    let _ = client.ask("POST", &detach_url(&url), Some(&detach_request), PATIENCE).await;
                 }
                 // Patroni ignores the query. Matriarch checks its Postgres before it answers.
                 let answer = client.ask("GET", &format!("{url}?fresh"), None, PATIENCE).await.ok();
@@ -133,7 +133,7 @@ impl Peers {
 }
 
 /// The URL for the request to stop replicating, from the member's `api_url`.
-fn summons_url(api_url: &str) -> String {
+fn detach_url(api_url: &str) -> String {
     format!("{}/matriarch/summons", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
 }
 

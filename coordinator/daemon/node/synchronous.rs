@@ -17,7 +17,7 @@ use crate::postgres::status_query::{ServerStatus, WalReceiverRow};
 /// How long the server may need to apply a new list.
 const IN_FORCE: Duration = Duration::from_millis(500);
 /// How often the new value is checked.
-const GLANCE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
     /// Epoch of the only leader that this standby replicates from. 0 if it may still replicate from
@@ -31,7 +31,12 @@ impl Node {
         // A running primary writes its own WAL, so it counts as not switched.
         let standby = Some(look).filter(|look| look.in_recovery);
         let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
-        let called = self.members.peers.called.as_ref().filter(|summons| summons.stands(known, now, ttl));
+        let called = self
+            .members
+            .peers
+            .called
+            .as_ref()
+            .filter(|detach_request| detach_request.stands(known, now, ttl));
         if let (Some(called), Some(look)) = (called, standby) {
             // An earlier observation may have been made between two WAL receivers.
             let turned = called.turned.is_some_and(|since| at > since) && look.standby.receiver.is_none();
@@ -102,7 +107,7 @@ impl Node {
         tracing::info!("synchronous_standby_names is now '{names}'");
         self.wakeup.at = Moment::now();
         let read = async {
-            let mut quick_check = tokio::time::interval(GLANCE);
+            let mut quick_check = tokio::time::interval(POLL_INTERVAL);
             loop {
                 quick_check.tick().await;
                 let rows = session.simple("SHOW synchronous_standby_names").await?;

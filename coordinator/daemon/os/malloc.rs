@@ -6,7 +6,7 @@ use std::time::Duration;
 /// First run after the start, because starting needs more memory.
 const SOON: Duration = Duration::from_secs(10);
 /// Interval of later runs.
-const SELDOM: Duration = Duration::from_secs(600);
+const LATER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Makes all threads share one malloc arena, because each arena keeps unused memory. Call it before
 /// threads start.
@@ -29,7 +29,7 @@ pub async fn give_back() {
         if pause == SOON {
             unmap_tables();
         }
-        pause = SELDOM;
+        pause = LATER_INTERVAL;
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::io::unix::AsyncFd;
 
 /// How often the clock is checked if the kernel has no such timer. The timers of the runtime stop
 /// during suspend, the deadline does not.
-const GLANCE: Duration = Duration::from_millis(250);
+const LONGEST_SLEEP: Duration = Duration::from_millis(250);
 
 /// One timer.
 pub struct SuspendTimer(Option<AsyncFd<OwnedFd>>);
@@ -44,7 +44,7 @@ impl SuspendTimer {
             if left.is_zero() {
                 return;
             }
-            tokio::time::sleep(left.min(GLANCE)).await;
+            tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
         }
     }
 }

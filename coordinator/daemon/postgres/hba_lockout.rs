@@ -22,7 +22,7 @@ pub enum LockoutError {
     },
     /// The original file does not admit a role that matriarch needs.
     #[error(
-        "clients cannot be kept out for a while, as synchronous_mode_strict asks: no line of {} lets {whom} in by `all` or by \
+        "clients cannot be kept out for a while, as synchronous_mode_strict asks: no line of {} lets {role} in by `all` or by \
          name (groups, regular expressions and included files are not followed); add such a line, or switch \
          synchronous_mode_strict off",
         file.display()
@@ -31,7 +31,7 @@ pub enum LockoutError {
         /// The original `pg_hba.conf`.
         file: PathBuf,
         /// The role that has no access.
-        whom: String,
+        role: String,
     },
 }
 
@@ -55,7 +55,7 @@ pub async fn put(paths: &Paths, conf: &Conf, kept: &AllowedRoles) -> Result<Path
     let from = open.clone();
     let text = off_loop(move || std::fs::read_to_string(from)).await;
     let text = text.map_err(|source| LockoutError::File { file: open.clone(), source })?;
-    let text = close(&text, kept).map_err(|whom| LockoutError::NoLineForRole { file: open, whom })?;
+    let text = close(&text, kept).map_err(|role| LockoutError::NoLineForRole { file: open, role })?;
     let (file, mode) = (closed.clone(), files::mode_for(&paths.data_dir));
     let written = off_loop(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
     written.map_err(|source| LockoutError::File { file: closed.clone(), source })?;

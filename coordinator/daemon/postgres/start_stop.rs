@@ -22,9 +22,9 @@ use crate::postgres::progress::{ShutdownTimeout, lingers};
 use crate::postgres::{Paths, Postmaster, Stopped, files, off_loop, process, promote};
 
 /// Pause between two checks of a starting or stopping server.
-const GLANCE: Duration = Duration::from_millis(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Time limit for moving a new server into its control group.
-const ENCLOSE: Duration = Duration::from_millis(20);
+const CGROUP_TIMEOUT: Duration = Duration::from_millis(20);
 /// Time limit for killing remaining processes.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a server that will be restarted waits for standbys that do not answer.
@@ -119,7 +119,7 @@ pub async fn start(
     let postmaster =
         Postmaster::open(pid).map_err(|_| RunError::Ended { log: log_tail(&paths.log, from) })?;
     // If this is not permitted, the processes are killed one by one later.
-    let _ = tokio::time::timeout(ENCLOSE, off_loop(move || cgroup::move_into_own_cgroup(pid))).await;
+    let _ = tokio::time::timeout(CGROUP_TIMEOUT, off_loop(move || cgroup::move_into_own_cgroup(pid))).await;
     Ok(postmaster.logging_from(from))
 }
 
@@ -173,7 +173,7 @@ fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
 /// Waits until the server accepts connections. Fails at once if it ends.
 pub async fn wait_ready(paths: &Paths, postmaster: &Postmaster, deadline: Duration) -> Result<(), RunError> {
     let ready = async {
-        let mut quick_check = tokio::time::interval(GLANCE);
+        let mut quick_check = tokio::time::interval(POLL_INTERVAL);
         loop {
             quick_check.tick().await;
             let status = PidFile::read(&paths.pid_file()).filter(|file| file.pid == postmaster.pid());
@@ -247,7 +247,7 @@ pub async fn stop(
 
 /// Returns when the postmaster is suspended by a signal, because it then ignores the shutdown.
 async fn frozen(postmaster: &Postmaster) {
-    let mut quick_check = tokio::time::interval(GLANCE);
+    let mut quick_check = tokio::time::interval(POLL_INTERVAL);
     while !postmaster.is_frozen() {
         quick_check.tick().await;
     }
@@ -262,7 +262,7 @@ async fn deaf(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
         ShutdownMode::Immediate => Duration::from_millis(500),
     };
     let noted = async {
-        let mut quick_check = tokio::time::interval(GLANCE);
+        let mut quick_check = tokio::time::interval(POLL_INTERVAL);
         loop {
             quick_check.tick().await;
             let file = paths.pid_file();

@@ -11,7 +11,7 @@ use crate::postgres::Paths;
 use crate::postgres::controldata::ControlFile;
 
 /// Time limit for reading a few records with `pg_waldump`.
-pub const GLANCE: Duration = Duration::from_secs(30);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a position in the WAL is not known.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum WaldumpError {
 pub async fn end_of_checkpoint(paths: &Paths, control: &ControlFile) -> Result<Lsn, WaldumpError> {
     let output = waldump(paths, control.timeline)
         .args(["-n".to_owned(), "2".to_owned(), "-s".to_owned(), control.checkpoint.to_string()])
-        .run(GLANCE)
+        .run(READ_TIMEOUT)
         .await?;
     let (records, errors) = (output.text(), output.errors());
     read_end(&records, &errors, control.checkpoint)
@@ -60,7 +60,7 @@ pub async fn end_of_wal(
     let from = control.redo.max(Lsn((written.0 / size).saturating_sub(1) * size));
     let output = waldump(paths, control.timeline)
         .args(["--quiet".to_owned(), format!("--start={from}"), format!("--end={last}")])
-        .run(GLANCE)
+        .run(READ_TIMEOUT)
         .await?;
     if output.code == Some(0) {
         // All segments are valid, so the WAL ends there or just before.
@@ -151,7 +151,7 @@ pub async fn checkpoint_before(
         let (from, to) = (Lsn(segment * size), Lsn(fork.0.min((segment + 1) * size)));
         let output = waldump(paths, control.timeline)
             .args(["--rmgr=XLOG".to_owned(), format!("--start={from}"), format!("--end={to}")])
-            .run(GLANCE)
+            .run(READ_TIMEOUT)
             .await?;
         let found = output.text().lines().filter_map(redo_of).next_back();
         if found.is_some() || segment == 0 {

@@ -349,7 +349,7 @@ fn denied(error: &ApprovalError) -> CommandReply {
         ApprovalError::Denied(ApprovalDenial::NoReason) => 400,
         ApprovalError::Denied(
             ApprovalDenial::MayNotAsk
-            | ApprovalDenial::NobodyAsks
+            | ApprovalDenial::UnnamedRequester
             | ApprovalDenial::Nameless
             | ApprovalDenial::Automation
             | ApprovalDenial::MayNotApprove

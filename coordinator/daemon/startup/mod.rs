@@ -44,13 +44,13 @@ use crate::store::{StoreAccess, StoreConnection};
 use crate::{log, rest, settings, store};
 
 /// How long a running primary may continue while the store does not answer.
-const FIRST_WORD: Duration = Duration::from_secs(5);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for an answer of another node with the same name. A busy host answers late.
 const PROBE: Duration = Duration::from_secs(10);
 /// How long the first cycle waits for the fencer.
 const GUARD: Duration = Duration::from_secs(1);
 /// How long open REST requests may continue after the node has ended.
-const FAREWELL: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the daemon and returns its exit status.
 ///
@@ -95,7 +95,7 @@ async fn live(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32>
     if is_new {
         tracing::info!("Postgres runs here already: it goes on as it is until this node can lead with it");
     }
-    let grace = (!known.pause && !is_new).then(|| known.ttl.min(FIRST_WORD));
+    let grace = (!known.pause && !is_new).then(|| known.ttl.min(FIRST_ANSWER_TIMEOUT));
     let retries = Retries::default();
     let connection = match StoreConnection::open(&node, &paths) {
         Ok(connection) => connection,
@@ -215,8 +215,8 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
     };
     let code = run_node(Node::new(parts), flags, paths).await;
     end.send_replace(true);
-    // Wait for open answers, at most [`FAREWELL`].
-    let _ = tokio::time::timeout(FAREWELL, tokio::task::spawn_blocking(move || serving.join())).await;
+    // Wait for open answers, at most [`EXIT_TIMEOUT`].
+    let _ = tokio::time::timeout(EXIT_TIMEOUT, tokio::task::spawn_blocking(move || serving.join())).await;
     Ok(code)
 }
 

@@ -19,7 +19,7 @@ use crate::{Moment, Revision, json};
 const OPENING: Duration = Duration::from_secs(2);
 
 /// If a watch worked for this long before it broke, it is opened again at once.
-const STOOD: Duration = Duration::from_secs(1);
+const STABLE_WATCH_TIME: Duration = Duration::from_secs(1);
 
 /// The latest state of the store that this node has seen.
 #[derive(Debug, Clone, Default)]
@@ -179,7 +179,7 @@ impl Dcs {
                 return error;
             }
             tracing::debug!("opening the watch again: {error}");
-            if Moment::now().since(sent) > STOOD {
+            if Moment::now().since(sent) > STABLE_WATCH_TIME {
                 pauses.reset();
             } else {
                 tokio::time::sleep(pauses.next()).await;

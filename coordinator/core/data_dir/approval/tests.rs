@@ -126,7 +126,7 @@ fn each_missing_condition_denies_the_action() {
     }
     let second: [(Change, ApprovalDenial); 6] = [
         // Without a name, the requester could approve the request under another login.
-        (|request, _| request.requester.name = None, ApprovalDenial::NobodyAsks),
+        (|request, _| request.requester.name = None, ApprovalDenial::UnnamedRequester),
         (|request, _| request.reason = "  ".into(), ApprovalDenial::NoReason),
         (|_, approval| approval.by.role = UserRight::Operate, ApprovalDenial::MayNotApprove),
         (|_, approval| approval.by = person("alice", UserRight::Approve), ApprovalDenial::Own),

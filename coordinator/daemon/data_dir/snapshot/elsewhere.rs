@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::data_dir::snapshot::{GLANCE, LONG};
+use crate::data_dir::snapshot::{LONG, SHORT_COMMAND_TIMEOUT};
 use crate::os::operator_command;
 use crate::os::program::Program;
 
@@ -16,7 +16,7 @@ fn program(line: Option<&str>, verb: &str, name: &str) -> anyhow::Result<Program
 }
 
 pub(super) async fn probe(line: Option<&str>, data_dir: &Path) -> anyhow::Result<()> {
-    program(line, "probe", "matriarch-probe")?.arg(data_dir).succeed(GLANCE).await?;
+    program(line, "probe", "matriarch-probe")?.arg(data_dir).succeed(SHORT_COMMAND_TIMEOUT).await?;
     Ok(())
 }
 

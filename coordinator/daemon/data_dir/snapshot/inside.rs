@@ -13,7 +13,9 @@ use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_ficlone, ioctl_getflags, ioctl
 
 use crate::data_dir::quarantine::UnfinishedEntry;
 use crate::data_dir::rename::{self, identity, nearest};
-use crate::data_dir::snapshot::{DataDirSnapshot, GLANCE, LONG, SnapshotDriver, SnapshotSource, magic, tool};
+use crate::data_dir::snapshot::{
+    DataDirSnapshot, LONG, SHORT_COMMAND_TIMEOUT, SnapshotDriver, SnapshotSource, magic, tool,
+};
 use crate::postgres::off_loop;
 
 /// The magic number of btrfs (`BTRFS_SUPER_MAGIC`).
@@ -25,7 +27,7 @@ pub(super) async fn probe(data_dir: &Path, quarantine: &Path) -> anyhow::Result<
     let is_one = magic(data_dir)? == BTRFS && identity(data_dir).is_ok_and(|(_, inode)| inode == TOP);
     ensure!(is_one, "the data directory is no subvolume of btrfs");
     probe_reflink(data_dir, quarantine).await?;
-    tool("btrfs").arg("--version").succeed(GLANCE).await?;
+    tool("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
     Ok(())
 }
 

@@ -24,7 +24,7 @@ use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{Paths, Stopped, off_loop};
 
 /// Time limit for checking a driver and for deleting a snapshot.
-const GLANCE: Duration = Duration::from_secs(30);
+const SHORT_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for taking a snapshot. The operator's command may copy all data.
 const LONG: Duration = Duration::from_secs(3600);
 /// Copy of the control file after crash recovery. It shows that the snapshot still belongs to the

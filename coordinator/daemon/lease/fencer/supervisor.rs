@@ -34,11 +34,11 @@ use crate::os::program::pidfd::Pidfd;
 const SILENCE: Duration = Duration::from_secs(1);
 /// Time limit for the first report of a new fencer. Later tries wait longer, because on a loaded host
 /// no fencer would be in time otherwise.
-const FIRST_WORD: Duration = Duration::from_millis(500);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest time limit for the first report.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Time to read messages that have already arrived.
-const LAST_WORD: Duration = Duration::from_millis(50);
+const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(50);
 /// How late the fencer may wake up: the shortest safety margin of a lease
 /// (`dcs/src/lease_time.rs`).
 const LATE: Duration = Duration::from_millis(200);
@@ -70,7 +70,7 @@ pub async fn keep(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseState>>,
     let mut inherits = true;
     loop {
         let lost = Moment::now();
-        let mut patience = FIRST_WORD;
+        let mut patience = FIRST_MESSAGE_TIMEOUT;
         let connected = loop {
             match get(&flags, &post, std::mem::take(&mut inherits), patience).await {
                 Ok(connected) => break connected,
@@ -78,7 +78,7 @@ pub async fn keep(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseState>>,
                     let known = state.borrow().unguarded.is_some();
                     if known || Moment::now().since(lost) >= SILENCE {
                         complain(&state, Some(chain(&error)));
-                        patience = (patience + FIRST_WORD).min(PATIENCE);
+                        patience = (patience + FIRST_MESSAGE_TIMEOUT).min(PATIENCE);
                     }
                     tokio::time::sleep(AGAIN).await;
                 }
@@ -205,7 +205,7 @@ async fn listen(
             () = tokio::time::sleep(patience), if expected => {
                 // After the daemon was suspended, reports may wait in the socket. Read them before
                 // giving up.
-                match tokio::time::timeout(LAST_WORD, mouth.recv(&mut buffer)).await {
+                match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, mouth.recv(&mut buffer)).await {
                     Ok(said) => said,
                     Err(_) => return "does not answer",
                 }

@@ -10,9 +10,9 @@ use fencing::protocol::{FencerCommand, WatchdogSettings, WatchdogState};
 use crate::lease::fencer::FencerClient;
 
 /// Time that is reserved between a renewal and the ping to the device.
-const WAY: Duration = Duration::from_millis(500);
+const PING_MARGIN: Duration = Duration::from_millis(500);
 /// After a failure, the device counts as unusable for this time.
-const DISTRUST: Duration = Duration::from_secs(30);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// The configured watchdog.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub fn wanted(
     }
     let seconds = ttl.as_secs();
     let hard = authority(ttl, Moment(0), store_clock).hard.since(Moment(0));
-    let limit = hard.saturating_sub(WAY).as_secs().max(1);
+    let limit = hard.saturating_sub(PING_MARGIN).as_secs().max(1);
     let left = u64::try_from(section.safety_margin).map_or(0, |margin| seconds.saturating_sub(margin));
     let timeout = if left * 3 < seconds { seconds / 2 } else { left };
     let short = |seconds: u64| u16::try_from(seconds).unwrap_or(u16::MAX);
@@ -77,7 +77,7 @@ impl FencerClient {
         let state = self.state();
         let wanted = state.watch.as_ref().filter(|wanted| wanted.required)?;
         let device = &wanted.wish.device;
-        let refused = state.refused.filter(|(when, _)| Moment::now().since(*when) < DISTRUST);
+        let refused = state.refused.filter(|(when, _)| Moment::now().since(*when) < PAUSE_AFTER_FAILURE);
         match (said, refused) {
             (WatchdogState::Active(_), _) => None,
             (WatchdogState::Off, None) => {

@@ -29,7 +29,7 @@ use crate::node::restarts::ScheduledRestart;
 use crate::pgbouncer::PgBouncers;
 
 /// How long the daemon waits for its last writes before it exits.
-const FAREWELL: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What this node has published.
 pub struct Publisher {
@@ -72,7 +72,7 @@ impl Node {
             self.write_status();
         }
         if self.requests.exit_code.is_some() {
-            self.publisher.writes.settle(FAREWELL).await;
+            self.publisher.writes.settle(EXIT_TIMEOUT).await;
         }
     }
 

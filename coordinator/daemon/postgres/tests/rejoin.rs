@@ -55,7 +55,7 @@ fn order(leader: &TestInstance, floor: Lsn) -> RewindOptions {
     }
 }
 
-async fn capsule_before(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
+async fn wal_backup_before(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
     let from = waldump::checkpoint_before(&node.paths, control, fork).await.unwrap();
     data_dir::saved_wal(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from)
         .unwrap()
@@ -118,7 +118,7 @@ fn a_diverged_primary_is_rewound() {
         let quarantine = old.paths.beside(".quarantine");
         assert!(data_dir::saved_wal(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
         assert!(!quarantine.exists());
-        let saved_wal = capsule_before(&old, &control, fork).await;
+        let saved_wal = wal_backup_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
         repair::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         println!("crash recovery done after {:?}", Moment::now().since(began));
@@ -131,9 +131,9 @@ fn a_diverged_primary_is_rewound() {
 
         new_session.checkpoint(LONG).await.unwrap();
         assert!(replication::lineage(&new_session).await.unwrap().settled);
-        let saved_wal = capsule_before(&old, &control, fork).await;
+        let saved_wal = wal_backup_before(&old, &control, fork).await;
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
-        assert!(copied >= 3, "only {copied} files in the capsule");
+        assert!(copied >= 3, "only {copied} files in the copy of the WAL");
         let rewinding = Moment::now();
         repair::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, floor)).await.unwrap();
         println!(
@@ -222,7 +222,7 @@ fn missing_wal_is_restored_for_a_rewind() {
         let halted = start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         new_session.checkpoint(LONG).await.unwrap();
         let control = controldata::read(&old.paths).await.unwrap();
-        let saved_wal = capsule_before(&old, &control, fork).await;
+        let saved_wal = wal_backup_before(&old, &control, fork).await;
         let mut order = order(&new, control.checkpoint);
         order.restore_command = Some(restore);
         repair::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
@@ -240,7 +240,7 @@ fn a_failed_rewind_leaves_its_mark() {
         drop(session);
         let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = capsule_before(&node, &control, control.checkpoint).await;
+        let saved_wal = wal_backup_before(&node, &control, control.checkpoint).await;
         let nobody = bench.node("n2");
         let error = repair::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&nobody, Lsn(7)))
             .await
@@ -270,7 +270,7 @@ fn a_pid_file_of_a_dead_postmaster_is_harmless() {
         let stale = format!("{}\n{}", dead.id(), file.split_once('\n').unwrap().1);
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = capsule_before(&node, &control, control.redo).await;
+        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
         repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         node.start(StartRole::Primary).await;
@@ -286,7 +286,7 @@ fn a_restored_backup_is_not_recovered_alone() {
         drop(session);
         let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = capsule_before(&node, &control, control.redo).await;
+        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
         std::fs::write(node.paths.data_dir.join("backup_label"), "START WAL LOCATION: 0/1 (file x)\n")
             .unwrap();
         let error =
@@ -390,7 +390,7 @@ fn crash_recovery_remembers_what_is_archived() {
         postmaster.signal(Signal::KILL).unwrap();
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
-        let saved_wal = capsule_before(&node, &control, control.redo).await;
+        let saved_wal = wal_backup_before(&node, &control, control.redo).await;
         repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, Some(&command), LONG).await.unwrap();
         assert!(first.exists() && !first.with_extension("ready").exists());
         let left = crate::jobs::archive::archive_ready(&node.paths, &command, None, || true).await;

@@ -15,7 +15,7 @@ use crate::store::raft::request::{RaftReply, RaftRequest};
 /// Time after which a command is proposed again. It is still applied only once.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Time after which the question to the leader is sent again, because it may have been lost.
-const ANEW: Duration = Duration::from_millis(120);
+const RESEND_INTERVAL: Duration = Duration::from_millis(120);
 
 /// Length of a question without the leases that it renews, in numbers.
 const NAME: usize = 3;
@@ -94,7 +94,7 @@ impl PendingRequests {
         // All reads of the question have expired.
         self.asked.take_if(|(.., reads)| reads.is_empty());
         if let Some((context, when, _)) = &mut self.asked {
-            if now.since(*when) < ANEW {
+            if now.since(*when) < RESEND_INTERVAL {
                 return None;
             }
             // Keep the context, so that a slow answer counts. With distant hosts or a slow disk, every
@@ -213,7 +213,7 @@ mod tests {
             end: now + Duration::from_secs(9),
         });
         let questions: Vec<_> =
-            (0..3).filter_map(|round| pending.question(7, 1, now + ANEW * round)).collect();
+            (0..3).filter_map(|round| pending.question(7, 1, now + RESEND_INTERVAL * round)).collect();
         assert_eq!(questions.len(), 3);
         assert_eq!(renewed_by(&questions[2]), [5]);
         // The answer to the first question arrives after the third was sent.
