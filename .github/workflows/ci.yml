@@ -14,7 +14,7 @@ env:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
@@ -53,7 +53,7 @@ jobs:
             target
           key: test-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
       - run: sudo apt-get install -y postgresql-common && sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
-      - run: for major in 13 14 15 16 17 18; do sudo apt-get install -y postgresql-$major || true; done
+      - run: for major in 13 14 15 16 17 18 19; do sudo apt-get install -y postgresql-$major || true; done
       - run: cargo test -p chaos --test clusters -- majors:: failover_slots:: archive:: store_rollback::
 
   simulation:
