@@ -2,7 +2,7 @@
 
 from book import Page, play
 from hosts import until
-from steps import DATA, FILE, edit, healthy, make_leader, new_cluster, runbook
+from steps import DATA, FILE, edit, healthy, new_cluster, runbook, sql
 
 
 def run(machine):
@@ -26,6 +26,8 @@ def run(machine):
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
     write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
     until("a write through HAProxy", lambda: proxy.run(write))
+    for host in members:
+        until("the new database", lambda: sql(host, "select 1", "shop"))
     url = play(n1, Page("operate/connecting.md").block("connection-string"))
     assert "jdbc:postgresql://10.0.0.1:5432,10.0.0.2:5432,10.0.0.3:5432/shop" in url, url
 
@@ -33,18 +35,18 @@ def run(machine):
     proxy.write("/etc/pgbouncer/userlist.txt", f'"matriarch" "secret4"\n"postgres" "{password.split("=")[1]}"\n')
     play(proxy, pgbouncer.block("%include"), fill={"10.0.0.1$i": "10.0.0.$i"})
     proxy.run("systemctl start pgbouncer; export PGPASSWORD=secret4")
-    for host in members:
-        edit(host, pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
-        play(host, pgbouncer.command("systemctl reload"))
     through = f"{password} psql -h 10.0.0.21 -p 6432 -U postgres -Atc 'select inet_server_addr()' shop"
-    until("PgBouncer", lambda: proxy.run(through).strip() == healthy(members)[0].address)
-    candidate = healthy(members)[1]
-    play(n1, runbook.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
-    assert proxy.run(through).strip() == candidate.address
-    make_leader(members, n2)
+    # No member knows this PgBouncer yet, so none ends the pause.
     proxy.run("psql -h 10.0.0.21 -p 6432 -U matriarch pgbouncer -c 'pause shop'")
     play(proxy, pgbouncer.block("show databases"), "RESUME")
     assert proxy.run(through).strip() == n2.address
+    for host in members:
+        edit(host, pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
+        play(host, pgbouncer.command("systemctl reload"))
+    until("PgBouncer", lambda: proxy.run(through).strip() == healthy(members)[0].address)
+    candidate = healthy(members)[1]
+    play(n1, runbook.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
+    until("the new primary behind PgBouncer", lambda: proxy.run(through).strip() == candidate.address)
 
     play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
     play(n1, runbook.command("flush"), "Success")

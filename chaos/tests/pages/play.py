@@ -17,15 +17,13 @@ import hosts
 
 # Each has its own hosts. Two run at a time.
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "tutorial"]
-# The harness judges the times of a cluster, so it runs alone.
-LAST = "breaking"
 # Commands with these words are not played here.
 LEFT_OUT = {
     "operate/install.md": {"cargo install": "it builds for minutes", "packaging/build": "see packaging/test"},
     "operate/moving-from-patroni.md": {"systemctl edit": "it is for a service with another KillMode"},
     "operate/symptoms.md": {"": "see clusters/symptoms.rs"},
     "operate/breaking.md": dict.fromkeys(
-        ["--duration", "--selection ci", "--older", "canaries", "bench"], "it takes half an hour, or builds programs"
+        ["-- run", "chaos run", "-- report", "canaries", "bench"], "it needs a machine of its own: see the jobs in .github/workflows"
     ),
 }
 PLAYED = "played: "
@@ -53,7 +51,7 @@ def play_all():
 
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
         passed = list(pool.map(passes, PARTS))
-    if not all([*passed, passes(LAST)]):
+    if not all(passed):
         sys.exit(1)
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
     pages = [book.Page(str(file.relative_to(book.SOURCE))) for file in sorted(files)]

@@ -17,9 +17,23 @@ def run(machine):
     page = Page("concepts/data-directory.md")
     two_users(members)
 
+    known = set()
+
+    def follows(host):
+        until("a replica that streams", lambda: sql(host, "select 1 from pg_stat_wal_receiver"))
+        healthy(members)
+
     def entry(host, kind):
-        listed = json.loads(n1.run(f"matriarchctl quarantine list main {host.name} -f json"))
-        return {"ENTRY": max(row["Entry"] for row in listed if row["Kind"] == kind)}
+        """Waits for a new entry of the quarantine, and then for a healthy cluster."""
+
+        def look():
+            listed = json.loads(n1.run(f"matriarchctl quarantine list main {host.name} -f json"))
+            return {row["Entry"] for row in listed if row["Kind"] == kind} - known
+
+        found = until(f"a new entry of the kind {kind}", look)
+        known.update(found)
+        follows(host)
+        return {"ENTRY": max(found)}
 
     # A replica that was promoted by hand has rows of its own.
     make_leader(members, n1)
@@ -41,7 +55,7 @@ def run(machine):
     healthy(members)
     old = entry(n2, "retired")
     names = {**old, EXAMPLE_ENTRY: old["ENTRY"], "orders": "main", "/data/pg": DATA, "MEMBER": "n2"}
-    play(n1, page.command("matriarchctl list"), "Old data on disk")
+    until("the space of the old data", lambda: "Old data on disk" in play(n1, page.command("matriarchctl list")))
     play(n2, page.block("quarantine show"), "retired", fill=names)
     play(n2, page.block("/var/tmp/old"), "server started", user="postgres", fill=names)
     play(n2, page.command("psql -h /var/tmp/old"), "orders", typed="\\d\n", user="postgres")
@@ -53,21 +67,21 @@ def run(machine):
     play(n2, stop)
     play(n2, status, "no server running", fill={**names, "sudo": "! sudo"})
     play(n2, move, fill=names)
-    healthy(members)
+    follows(n2)
 
     n1.run("export MATRIARCHCTL_PASSWORD='a long password'")
     edit(n2, {"matriarch": {"deletion_protection": True}})
-    n2.run("systemctl reload matriarch")
+    n2.run("systemctl restart matriarch")
+    follows(n2)
     ask, agree, reinit = page.block("approvals ask")
     asked = play(n1, ask, fill=names)
     play(n1, page.command("approvals list"), "unprotect")
     play(n1, agree, fill={**names, "4f1c22d0": re.search(r"\b[0-9a-f]{8}\b", asked)[0]})
     play(n1, reinit, fill=names)
-    healthy(members)
     names[EXAMPLE_ENTRY] = entry(n2, "retired")["ENTRY"]
-
     edit(n2, {"matriarch": {"deletion_protection": None}})
-    n2.run("systemctl reload matriarch")
+    n2.run("systemctl restart matriarch")
+    follows(n2)
 
     def three_words(question):
         log = "journalctl -q -o cat -t matriarch"

@@ -1,12 +1,14 @@
 """Installing beside a server of Debian, on etcd. Then Patroni and back, and the rights in etcd."""
 
-import re
-
 import yaml
 
 from book import Page, play
 from hosts import until
 from steps import DATA, FILE, MAJOR, edit, healthy, install, make_leader, merge, runbook, sql, start_etcd, start_service
+
+
+def is_complete(listed):
+    return "Leader" in listed and "streaming" in listed
 
 
 def run(machine):
@@ -58,7 +60,7 @@ def run(machine):
     for host in [replica, leader]:
         play(host, moving.block("enable --now patroni"))
         until("Patroni", lambda: '"version": "4.1.5"' in host.run("curl -s localhost:8008/patroni"))
-    until("a complete list", lambda: re.search("streaming", n1.run("patronictl -c /etc/patroni/config.yml list")))
+    until("a complete list", lambda: is_complete(n1.run("patronictl -c /etc/patroni/config.yml list")))
     play(n1, moving.block("config.yml resume"), "Leader")
     for host in members:
         host.run("rm -r /etc/matriarch")
@@ -66,7 +68,7 @@ def run(machine):
     play(n1, moving.block("config.yml pause"))
     for host in [replica, leader]:
         play(host, moving.block("disable --now patroni"))
-    until("a complete list", lambda: "streaming" in n1.run("matriarchctl list"))
+    until("a complete list", lambda: is_complete(n1.run("matriarchctl list")))
     play(n1, moving.block("matriarchctl list"), "Leader")
     play(n1, moving.block("matriarchctl resume"))
     play(leader, check_on, fill={"n1": leader.name})

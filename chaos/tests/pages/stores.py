@@ -16,7 +16,7 @@ def run(machine):
     dump, load = moving.block("# settings, history")
     play(n1, dump, fill=own)
     stop, witness, load_beside = moving.block("witness")
-    for host in members:
+    for host in reversed(healthy(members)):
         play(host, stop)
     for host in [n1, n2]:
         play(host, witness, fill={"n1.yml": f"{FILE} > witness.log 2>&1 &"})

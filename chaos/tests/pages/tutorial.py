@@ -1,4 +1,4 @@
-"""The tutorial, as an ordinary user. The programs are built already."""
+"""The tutorial and the night of GitLab, as an ordinary user. The programs are built already."""
 
 import re
 
@@ -28,12 +28,18 @@ def run(machine):
     if not re.search(r"n1 .*Leader", typed("matriarchctl -c n1.yml list")):
         host.run("matriarchctl -c n1.yml switchover --candidate n1 --force", user="reader")
         settled()
-    typed("create table", "|t|1")
+    *start, write, read = page.block("create table")
+    play(host, start, user="reader")
+    play(host, write, user="reader")
+    for address in ["127.88.0.12", "127.88.0.13"]:
+        until("the row", lambda: host.run(f"psql -h {address} -U postgres -Atc 'table t'", user="reader"))
+    play(host, read, "|t|1", user="reader")
     typed("switchover", 'Successfully switched over to "n2"')
     settled()
     typed("tail -3")
     settled()
-    assert re.search(r"n[13] .*Leader", typed("pgrep -f \"^matriarch n2"))
+    typed('pgrep -f "^matriarch n2')
+    until("a new leader", lambda: re.search("n[13] .*Leader", host.run("matriarchctl -c n1.yml list", user="reader")))
     typed("tail -4")
     settled()
     typed("why", "nothing")
@@ -44,3 +50,7 @@ def run(machine):
     typed("cd ~/tutorial\nfor")
     settled()
     typed("[h]aproxy -D")
+
+    harness = Page("operate/breaking.md")
+    built = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos"}
+    play(host, [harness.command("-- list"), harness.command("-- gitlab-2017")], user="reader", fill=built)
