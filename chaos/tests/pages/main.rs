@@ -15,7 +15,6 @@ const NEEDED: [&str; 5] = ["systemd-nspawn", "sudo", "sshd", "socat", "pg_create
 const PYTHON: &str = "/usr/bin/python3";
 
 #[tokio::test]
-#[ignore = "it has not yet passed as a whole: run it with --ignored"]
 async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
     let has_yaml =
         Command::new(PYTHON).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success());

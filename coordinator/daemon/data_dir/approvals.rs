@@ -417,8 +417,8 @@ mod tests {
         let ask = |by: VerifiedUser, reason: &str| {
             denial(ask(&paths, subject(&paths), ApprovalLevel::TwoPerson, by, reason.into()))
         };
-        let nobody = VerifiedUser { name: None, ..person("", UserRight::Operate) };
-        assert_eq!(ask(nobody, "why"), ApprovalDenial::UnnamedRequester);
+        let unnamed = VerifiedUser { name: None, ..person("", UserRight::Operate) };
+        assert_eq!(ask(unnamed, "why"), ApprovalDenial::UnnamedRequester);
         assert_eq!(ask(person("carol", UserRight::Read), "why"), ApprovalDenial::MayNotAsk);
         assert_eq!(ask(person("alice", UserRight::Operate), " "), ApprovalDenial::NoReason);
         assert!(!path(&paths).exists());

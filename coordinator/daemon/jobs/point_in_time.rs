@@ -120,8 +120,8 @@ fn former(settings: &Settings) -> PathBuf {
     config::backup_folder(&settings.paths.data_dir).join("former")
 }
 
-/// Returns the name of that entry. A daemon that died during the exchange has not written the file, so
-/// a newer entry wins. The names begin with their time.
+/// Returns the name of the quarantine entry with the data from before the last restore. A daemon that
+/// died during the exchange has not noted it, so a newer entry wins. The names begin with their time.
 async fn former_entry(settings: &Settings) -> anyhow::Result<String> {
     let (file, quarantine) = (former(settings), settings.node.matriarch.quarantine_dir.clone());
     let newest = off_loop(move || {
