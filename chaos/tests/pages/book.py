@@ -56,7 +56,8 @@ class Page:
 
     def unplayed(self):
         """A sentence may name a command without its options. Then a longer one counts."""
-        words = [re.sub(r"^sudo (-u postgres )?| -c \S+\.yml| --user \w+", "", command) + " " for command in PLAYED]
+        additions = r"^sudo (-u postgres )?|^cargo run --bin | --(?= )| -c \S+\.yml| --user \w+"
+        words = [re.sub(additions, "", command) + " " for command in PLAYED]
         named = [command for command in self.quoted if OURS.match(command) and command not in PLAYED]
         named = [command for command in named if not any(played.startswith(command + " ") for played in words)]
         return list(dict.fromkeys([command for command in sum(self.blocks, []) if command not in PLAYED] + named))

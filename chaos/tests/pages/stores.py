@@ -6,7 +6,7 @@ import yaml
 
 from book import Page, play
 from hosts import until
-from steps import FILE, edit, healthy, merge, new_cluster, sql, start_etcd, start_service
+from steps import DATA, FILE, edit, healthy, make_leader, merge, new_cluster, sql, start_etcd, start_service
 
 
 def run(machine):
@@ -18,16 +18,21 @@ def run(machine):
     stop, witness, load_beside = moving.block("witness")
     for host in reversed(healthy(members)):
         play(host, stop)
-    for host in [n1, n2]:
-        play(host, witness, fill={"n1.yml": f"{FILE} > witness.log 2>&1 &"})
+    in_background = f"{FILE} > witness.log 2>&1 &"
+    play(n1, witness, fill={"n1.yml": in_background})
+    play(n2, store.command("witness witness.yml"), user="postgres", fill={"witness.yml": in_background})
     play(n1, [load, load_beside], fill=own)
     for host in [n1, n2]:
         host.run("pkill -f '^matriarch witness'; while pgrep -f '^matriarch witness'; do sleep 0.1; done")
     start_service(members)
 
     play(n1, store.command("store members"), "10.0.0.3:2222")
-    play(n1, store.command("store add 10.0.0.4"))
-    play(n1, store.command("store remove 10"), fill={"10.0.0.2": "10.0.0.4"})
+    make_leader(members, n1)
+    n2.run(f"systemctl stop matriarch; rm -r {DATA}.raft")
+    play(n1, store.command("store remove 10"))
+    play(n1, store.command("store add 10.0.0.4"), fill={"10.0.0.4": n2.address})
+    n2.run("systemctl start matriarch")
+    until("the new member", lambda: n2.address in n1.run("matriarchctl store members"))
 
     etcd3 = start_etcd(machine)
     leader, *replicas = healthy(members)
