@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chaos::{Cluster, HaProgram, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
 use crate::custom_methods::{as_operator, shared};
@@ -43,6 +43,42 @@ async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
         until(PATIENCE, "n2 as the primary", async || Ok((n2.code("/primary").await == 200).then_some(())));
     cluster.explain(leads.await).unwrap();
     assert_eq!(n2.cell("select count(*) from kept").await.unwrap(), "1");
+}
+
+/// A new copy has the last WAL segment of its base backup, which the old primary has archived. Postgres
+/// would send it again after a promotion, and the command from its manual would refuse it for ever.
+#[tokio::test]
+async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 2)).await.unwrap();
+    let archive = shared(&cluster, "archive");
+    let place = archive.display();
+    let parameters =
+        json!({"archive_mode": "on", "archive_command": format!("test ! -f {place}/%f && cp %p {place}/%f")});
+    for node in &cluster.nodes {
+        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
+    }
+    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
+    let archives_the_next_segment = async |leader: &ClusterNode| {
+        let segment = leader.cell("select pg_walfile_name(pg_create_restore_point('a'))").await.unwrap();
+        leader.sql("select pg_switch_wal()").await.unwrap();
+        let archived =
+            until(PATIENCE, "the archive", async || Ok(archive.join(&segment).exists().then_some(())));
+        cluster.explain(archived.await).unwrap();
+    };
+    n1.start().unwrap();
+    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}})).await.unwrap();
+    n2.start().unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    archives_the_next_segment(n1).await;
+    cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    // A checkpoint looks for such a segment when it removes old WAL.
+    for _ in 0..3 {
+        n2.checkpoint().await.unwrap();
+        archives_the_next_segment(n2).await;
+    }
+    assert_eq!(n2.cell("select failed_count from pg_stat_archiver").await.unwrap(), "0");
 }
 
 /// WAL that the old leader had not archived before a switchover is archived later. This works even

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::backups::{done, shell};
 use crate::fake_programs::{dismiss, stand_in};
 use crate::ttl_change::change_ttl;
 
@@ -91,6 +92,34 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
 async fn an_old_primary_with_unreplicated_rows_is_rewound() {
     let cluster = THREE.lend().await.unwrap();
     diverge(&cluster).await.unwrap();
+}
+
+/// A person promotes a replica, which then writes more WAL than the idle leader has. After its rewind
+/// it can lead, and the quarantine has all of its own WAL.
+#[tokio::test]
+async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
+    let cluster = Cluster::healthy(Spec::tested(2)).await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let replica = replicas[0];
+    done(&cluster, &["pause", "--wait"]).await;
+    replica.sql("select pg_promote()").await.unwrap();
+    replica.sql("create table lost (id int)").await.unwrap();
+    let first = replica.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
+    for _ in 0..3 {
+        replica.sql("insert into lost values (1); select pg_switch_wal()").await.unwrap();
+    }
+    replica.checkpoint().await.unwrap();
+    done(&cluster, &["resume", "--wait"]).await;
+    let rewound = "select pg_is_in_recovery() and to_regclass('lost') is null";
+    cluster.wait_answer(replica, rewound, "t", PATIENCE).await.unwrap();
+    let saved = shell(cluster.dir(), &format!("find . -path '*/fork-wal/*' -name {first}"));
+    assert_ne!(saved, "", "{first} is not in the quarantine");
+
+    let request = json!({"leader": leader.name, "candidate": replica.name});
+    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.switch_over(leader, &request).await.unwrap();
+    // The role for pg_rewind has made no login that Postgres refuses.
+    assert_eq!(shell(cluster.dir(), "grep -rl --include='*.log' 'permission denied to set' . || true"), "");
 }
 
 /// If pg_rewind loses its source, it leaves truncated WAL files. The next attempt uses the copies

@@ -41,8 +41,6 @@ def run(machine):
     sql(n3, "select pg_promote(); set synchronous_commit = local; create table lost as select 1")
     n1.run("matriarchctl resume --wait")
     until("a rewind", lambda: sql(n3, "select pg_is_in_recovery() and to_regclass('lost') is null") == "t")
-    # A rewound server may lead only after the WAL of the leader has passed its old position.
-    sql(n1, "checkpoint; select pg_switch_wal();" * 4)
     healthy(members)
     play(n3, runbook.block("quarantine list"), "fork")
     go, summary, dump = runbook.block("pg_waldump")

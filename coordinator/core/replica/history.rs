@@ -40,7 +40,10 @@ pub fn lineage(
         Some(at) if !was_primary && end <= at => HistoryComparison::Agrees,
         Some(at) => HistoryComparison::Diverged { fork: at.min(end) },
         None => {
-            let fork = leader.switches.iter().take_while(|(passed, _)| *passed < timeline).last();
+            // This server may have left the timeline on which the leader still is.
+            let promoted = own.iter().find(|(passed, _)| *passed == leader.timeline);
+            let fork =
+                promoted.or(leader.switches.iter().take_while(|(passed, _)| *passed < timeline).last());
             HistoryComparison::Diverged { fork: fork.map(|(_, at)| *at).unwrap_or_default() }
         }
     }

@@ -183,6 +183,7 @@ fn target(dsn: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> anyho
             user,
             password: find("password", "PGPASSWORD").map(Secret::new),
             options: options.collect(),
+            is_ordinary: false,
         },
     })
 }

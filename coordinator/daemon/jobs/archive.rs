@@ -18,6 +18,7 @@ use crate::log::retries::Retries;
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
 use crate::postgres::controldata::DbState;
+use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{
     Paths, Postmaster, conf, controldata, files, off_loop, replication, start_stop, waldump,
 };
@@ -208,6 +209,40 @@ pub async fn last_checkpoint(context: &JobContext) {
         }
         Err(error) => tracing::warn!("the last checkpoint ({segment}) was not archived: {error}"),
     }
+}
+
+/// Marks the WAL segments of a new base backup as archived, as Postgres does with the segments that a
+/// standby streams. The source archives them. `pg_basebackup` leaves the last one unmarked, so a promoted
+/// copy would send it again. An `archive_command` that replaces no file would then fail for ever.
+///
+/// # Errors
+/// Fails if `pg_wal` cannot be read or written.
+pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
+    let paths = context.settings.paths.clone();
+    let (wal, mode) = (paths.wal(), files::mode_for(&paths.data_dir));
+    // After a rewind, `pg_wal` also has segments that this server wrote itself.
+    let is_copy = off_loop(move || {
+        Ok(paths.data_dir.join("backup_label").try_exists()?
+            && UnfinishedWork::Rewind.read(&paths)?.is_none_or(|mark| mark.log.is_none()))
+    });
+    if !is_copy.await? || setting(context, "archive_mode").await.as_deref() == Some("always") {
+        return Ok(());
+    }
+    off_loop(move || {
+        let status = wal.join("archive_status");
+        if !status.is_dir() {
+            return Ok(());
+        }
+        for entry in fs::read_dir(&wal)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            let is_segment = name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            if is_segment && !status.join(format!("{name}.ready")).try_exists()? {
+                files::write_if_changed(&status.join(format!("{name}.done")), b"", mode)?;
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// The file that makes `restore_command` fail once, relative to the data directory.

@@ -14,7 +14,7 @@ use crate::data_dir;
 use crate::data_dir::{LockAttempt, PendingCopy, restore};
 use crate::jobs::initdb_clone::{KILL, address, clone, leadership, request, retire, turn, with_cluster_lock};
 use crate::jobs::purge::folder;
-use crate::jobs::{JobContext, JobEffect, archive, evidence};
+use crate::jobs::{JobContext, JobEffect, archive, evidence, repair};
 use crate::postgres::clone::CloneOptions;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::replication::TimelineHistory;
@@ -115,7 +115,7 @@ async fn exchange(
     let stopped = process::kill_all(&settings.paths, KILL).await?;
     archive::before_replacing(context).await;
     let leaders = lineage(context, leader).await?;
-    let floor = floor(context, &leaders).await?;
+    let floor = floor(context, leader).await?;
     let mut asked = request(context, grounds, Some(leadership(context, leader).await?))?;
     asked.turn = Some(turn.clone());
     evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
@@ -143,13 +143,12 @@ async fn exchange(
 
 /// Returns the last WAL position of the old directory that the leader's history contains. The new
 /// server votes only after it has passed this position.
-pub(super) async fn floor(context: &JobContext, leaders: &TimelineHistory) -> anyhow::Result<Lsn> {
+pub(super) async fn floor(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lsn> {
     let paths = &context.settings.paths;
     let control = controldata::read(paths).await.context("reading the old control file")?;
-    let left = leaders.switches.iter().rfind(|switch| switch.timeline <= control.timeline);
-    let left = left.filter(|_| control.timeline != leaders.timeline).map_or(Lsn(u64::MAX), |left| left.at);
+    let fork = repair::fork(context, leader, control.timeline).await?;
     let marked = UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.floor).map(Lsn).unwrap_or_default();
-    Ok(control.min_recovery.max(control.checkpoint).max(marked).min(left))
+    Ok(control.min_recovery.max(control.checkpoint).max(marked).min(fork))
 }
 
 /// Returns the leader's timeline and its history.
@@ -185,7 +184,7 @@ pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> an
     let work = async {
         let folder = folder(context, entry)?;
         let stopped = process::kill_all(&context.settings.paths, KILL).await?;
-        let floor = floor(context, &lineage(context, leader).await?).await?;
+        let floor = floor(context, leader).await?;
         let mut asked =
             request(context, RemovalReason::Reinitialize, Some(leadership(context, leader).await?))?;
         asked.turn = Some(turn.clone());

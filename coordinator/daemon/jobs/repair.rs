@@ -79,7 +79,7 @@ async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) ->
     .await?;
     let control = controldata::read(&settings.paths).await?;
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
-    let fork = fork(context, &host, port, control.timeline).await?.min(end);
+    let fork = fork(context, from, control.timeline).await?.min(end);
     let start = waldump::checkpoint_before(&settings.paths, &control, fork).await?;
     let (stopped, saved_wal) = match kept {
         Some(kept) => (stopped, kept),
@@ -121,13 +121,19 @@ async fn nudge(source: &ConnectTarget) {
     }
 }
 
-/// Returns where the leader's history left this timeline, or the maximum position if it did not.
-async fn fork(context: &JobContext, host: &str, port: u16, timeline: Timeline) -> anyhow::Result<Lsn> {
+/// Returns the last position that this server, on `timeline`, can have in common with the leader.
+pub(super) async fn fork(context: &JobContext, leader: &NodeName, timeline: Timeline) -> anyhow::Result<Lsn> {
+    let (host, port) = address(context, leader)?;
     let session =
-        PostgresSession::open(&context.settings.remote(host, port), SessionTimeouts::default()).await?;
-    let lineage = replication::lineage(&session).await?;
-    let left = lineage.switches.iter().rfind(|switch| switch.timeline <= timeline);
-    Ok(left.map_or(Lsn(u64::MAX), |switch| switch.at))
+        PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
+    let leaders = replication::lineage(&session).await?;
+    let wal = context.settings.paths.wal();
+    let own = off_loop(move || replication::local_history(&wal, timeline)).await?;
+    // Without a history file, the earlier timelines are taken to be those of the leader.
+    let earlier = || leaders.switches.iter().filter(|switch| switch.timeline < timeline).cloned().collect();
+    let fork = leaders.fork(timeline, &own.unwrap_or_else(earlier));
+    // The leader has each confirmed commit. If it is idle, no server ever passes a later position.
+    Ok(fork.min(replication::reach(&session).await?.flushed))
 }
 
 /// Copies the WAL that a repair could lose: from `from` on, or all that is left.

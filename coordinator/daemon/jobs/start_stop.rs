@@ -94,6 +94,7 @@ async fn write_standby_conf(
     if upstream.is_some_and(|upstream| upstream.member.is_some()) {
         archive::hide_foreign_timeline(context, &mut conf).await?;
     }
+    archive::skip_segments_of_copy(context).await?;
     conf.keeps_upstream = keeps_upstream;
     conf::put(&settings.paths, &conf).await?;
     Ok(conf)

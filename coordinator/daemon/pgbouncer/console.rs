@@ -46,6 +46,7 @@ impl Console {
                 user: config.username.clone(),
                 password: config.password.clone(),
                 options: config.tls.clone(),
+                is_ordinary: true,
             },
         };
         let mut connection = JoinSet::new();

@@ -16,6 +16,8 @@ pub struct PostgresLogin {
     pub password: Option<Secret>,
     /// Other keywords of libpq: `sslmode`, `sslcert`, `sslrootcert`, `channel_binding` … (P134).
     pub options: BTreeMap<String, String>,
+    /// True for the roles for replication and `pg_rewind`, which need not be superusers.
+    pub is_ordinary: bool,
 }
 
 /// A server, a database, and the login.

@@ -252,14 +252,14 @@ pub async fn open_console(
     }
 }
 
-/// Connects with settings that only a superuser may use. If the role may not use them, connects
-/// without them.
+/// Connects with settings that only a superuser may use, unless the role is an ordinary one: Postgres would
+/// log each refusal as `FATAL`. If the role may not use them, connects without them.
 async fn connect_to(
     target: &ConnectTarget,
     terms: SessionTimeouts,
     driver: &mut JoinSet<()>,
 ) -> Result<Client, ConnectError> {
-    match connect_with(target, config(target, terms, true), driver).await {
+    match connect_with(target, config(target, terms, !target.login.is_ordinary), driver).await {
         Err(ConnectError::Postgres(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             connect_with(target, config(target, terms, false), driver).await
         }

@@ -40,6 +40,29 @@ pub struct TimelineHistory {
     pub switches: Vec<TimelineSwitch>,
 }
 
+impl TimelineHistory {
+    /// Returns where another server left this history, by the rule of `pg_rewind`. That server is on
+    /// `timeline`, after `switches`. The maximum position if both have the same history.
+    pub fn fork(&self, timeline: Timeline, switches: &[TimelineSwitch]) -> Lsn {
+        let with_ends = |last: Timeline, switches: &[TimelineSwitch]| {
+            let ended = switches.iter().map(|switch| (switch.timeline, switch.at));
+            ended.chain([(last, Lsn(u64::MAX))]).collect::<Vec<_>>()
+        };
+        let mut fork = Lsn(0);
+        for (one, other) in
+            with_ends(self.timeline, &self.switches).into_iter().zip(with_ends(timeline, switches))
+        {
+            if one.0 == other.0 {
+                fork = one.1.min(other.1);
+            }
+            if one != other {
+                break;
+            }
+        }
+        fork
+    }
+}
+
 /// Parses a history file. Invalid lines are ignored, as in Postgres.
 pub fn parse_history(text: &str) -> Vec<TimelineSwitch> {
     let line = |line: &str| {
@@ -203,11 +226,6 @@ mod tests {
         assert_eq!((last.timeline, last.at), (Timeline(2), Lsn((1 << 32) + 0xA0)));
         assert_eq!(last.reason, "before 2000-01-01 00:00:00+00");
     }
-}
-
-#[cfg(test)]
-mod read_upstream_tests {
-    use super::parse;
 
     #[test]
     fn a_setting_is_read_back_as_it_was_written() {
@@ -216,5 +234,25 @@ mod read_upstream_tests {
         assert_eq!(name, "primary_conninfo");
         assert_eq!(value, r"user=replicator password='it\'s' host=127.0.0.1");
         assert_eq!(parse("# recovery.conf"), None);
+    }
+
+    #[test]
+    fn the_fork_is_the_end_of_the_last_common_timeline() {
+        let fork = |(timeline, history): (u32, &str), (other, others): (u32, &str)| {
+            let switches = parse_history(history);
+            let (system_id, timeline) = (SystemId(1), Timeline(timeline));
+            let leader = TimelineHistory { system_id, takes_writes: true, timeline, settled: true, switches };
+            leader.fork(Timeline(other), &parse_history(others)).0
+        };
+        for (one, other, expected) in [
+            ((1, ""), (1, ""), u64::MAX),
+            ((2, "1\t0/5"), (1, ""), 5),
+            ((2, "1\t0/5"), (2, "1\t0/7"), 5),
+            ((2, "1\t0/5"), (3, "1\t0/5"), 5),
+            ((2, "1\t0/5"), (4, "1\t0/5\n2\t0/9"), 9),
+            ((4, "1\t0/5\n2\t0/9"), (3, "1\t0/5\n2\t0/7"), 7),
+        ] {
+            assert_eq!((fork(one, other), fork(other, one)), (expected, expected), "{one:?} {other:?}");
+        }
     }
 }

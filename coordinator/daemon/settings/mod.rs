@@ -170,15 +170,21 @@ impl Settings {
             host: host.to_owned(),
             port,
             database: postgresql.database.clone(),
-            login: login(credentials),
+            login: self.login_of(credentials),
         }
     }
 
     /// Another member's server, with the replication role.
     pub fn source(&self, host: &str, port: u16) -> ConnectTarget {
         let postgresql = &self.node.postgresql;
-        let login = login(&postgresql.roles.replication);
+        let login = self.login_of(&postgresql.roles.replication);
         ConnectTarget { host: host.to_owned(), port, database: postgresql.database.clone(), login }
+    }
+
+    /// The login of a role that may or may not be the superuser.
+    fn login_of(&self, credentials: &Credentials) -> PostgresLogin {
+        let is_ordinary = credentials.username != self.node.postgresql.roles.superuser.username;
+        PostgresLogin { is_ordinary, ..login(credentials) }
     }
 
     /// All servers of an upstream, each with both roles, for the password file.
@@ -305,7 +311,12 @@ pub fn login(credentials: &Credentials) -> PostgresLogin {
     if let Some(password) = &credentials.sslpassword {
         options.insert("sslpassword".into(), password.reveal().to_owned());
     }
-    PostgresLogin { user: credentials.username.clone(), password: credentials.password.clone(), options }
+    PostgresLogin {
+        user: credentials.username.clone(),
+        password: credentials.password.clone(),
+        options,
+        is_ordinary: false,
+    }
 }
 
 /// The keys of ports that are already in use.
