@@ -229,17 +229,17 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     );
     retrying(page, status);
     page.counter(
-        "matriarch_strangers_ended_total",
+        "matriarch_foreign_walsenders_ended_total",
         "Number of replication connections that used a member's name without its slot, and were ended, since the daemon started.",
         status.postgres.foreign_senders.ended,
     );
     page.gauge(
-        "matriarch_stranger_seconds",
+        "matriarch_foreign_walsender_seconds",
         "How long the last such connection lasted. Postgres counted its acknowledgements as the member's.",
         seconds(status.postgres.foreign_senders.last),
     );
     page.gauge(
-        "matriarch_stranger_longest_seconds",
+        "matriarch_foreign_walsender_longest_seconds",
         "How long such a connection lived at most since the daemon started.",
         seconds(status.postgres.foreign_senders.longest),
     );

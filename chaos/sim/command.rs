@@ -69,7 +69,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         "\nseed {seed}: {}\nthe shortest schedule found that shows it (cargo sim --seed {seed} --schedule FILE):\n{schedule}",
         why.join("; ")
     );
-    anyhow::bail!("{} of {} lives broke a law", tally.failed.len(), tally.lives)
+    anyhow::bail!("{} of {} lives broke an invariant", tally.failed.len(), tally.lives)
 }
 
 /// Returns a message without names and numbers, to compare the failures of two scripts.

@@ -36,7 +36,7 @@ impl World {
     pub(super) fn retire(
         &mut self,
         name: &NodeName,
-        grounds: RemovalReason,
+        removal_reason: RemovalReason,
         leader: Option<&NodeName>,
     ) -> Result<(), String> {
         if self.nodes[name].server.process != ProcessState::Gone {
@@ -47,7 +47,7 @@ impl World {
         }
         let unfinished = self.nodes[name].server.dir.as_ref().and_then(|dir| dir.marker);
         match leader {
-            None if grounds == RemovalReason::UnfinishedBootstrap
+            None if removal_reason == RemovalReason::UnfinishedBootstrap
                 && unfinished == Some(Unfinished::Bootstrap) => {}
             None => return Err("refused: nothing proves another copy".into()),
             Some(leader) => {

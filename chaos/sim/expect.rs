@@ -24,7 +24,7 @@ impl World {
                     self.nodes[&name].server.writable()
                 }
             }
-            ["nobody", "leads"] => leader.is_none(),
+            ["no", "leader"] => leader.is_none(),
             ["sync", wanted @ ..] => self.synchronous_are(wanted),
             ["waiting", name] => !self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),
             ["nothing", "lost"] => self.keeps_everything(),

@@ -169,10 +169,12 @@ impl World {
                 }
             }
             Task::Rewind { from } => return self.rewind_from(name, from),
-            Task::Reclone { grounds, leader, from, plain, .. } => {
-                return self.reclone(name, *grounds, leader, (from, *plain));
+            Task::Reclone { removal_reason, leader, from, plain, .. } => {
+                return self.reclone(name, *removal_reason, leader, (from, *plain));
             }
-            Task::Retire { grounds, leader } => return self.retire(name, *grounds, leader.as_ref()),
+            Task::Retire { removal_reason, leader } => {
+                return self.retire(name, *removal_reason, leader.as_ref());
+            }
             Task::Restart { standby, closed, .. } => match standby {
                 Some(upstream) => self.start_standby(name, upstream.clone())?,
                 None => {
@@ -387,12 +389,12 @@ impl World {
     fn reclone(
         &mut self,
         name: &NodeName,
-        grounds: RemovalReason,
+        removal_reason: RemovalReason,
         leader: &NodeName,
         (from, plain): (&NodeName, bool),
     ) -> Result<(), String> {
         self.source(name, from)?;
-        self.retire(name, grounds, Some(leader))?;
+        self.retire(name, removal_reason, Some(leader))?;
         self.copy_from(name, from, plain)
     }
 }

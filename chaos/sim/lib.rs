@@ -380,8 +380,10 @@ impl World {
         }
         if let Some((_, who, epoch)) = self.daemon(name).members.history_due.take_if(|(due, ..)| *due <= now)
         {
-            let read =
-                self.passes(Traffic::Wal, name, &who).then(|| self.nodes[&who].lineage(epoch)).flatten();
+            let read = self
+                .passes(Traffic::Wal, name, &who)
+                .then(|| self.nodes[&who].leader_history(epoch))
+                .flatten();
             if read.is_some() {
                 self.daemon(name).members.history = read;
             }

@@ -427,7 +427,7 @@ impl SimNode {
     }
 
     /// Returns the timeline history of the server.
-    pub fn lineage(&self, epoch: Epoch) -> Option<LeaderHistory> {
+    pub fn leader_history(&self, epoch: Epoch) -> Option<LeaderHistory> {
         let dir = self.server.dir.as_ref().filter(|_| self.server.answers())?;
         Some(LeaderHistory {
             member: self.name.clone(),

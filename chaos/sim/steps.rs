@@ -148,7 +148,7 @@ impl World {
             Step::ClaimTimeline(claim) => self.claim(name, *claim)?,
             Step::Ask(names) => self.ask(name, names),
             Step::AskToDetach(names) => self.ask_to_detach(name, names),
-            Step::ReadLineage(of) => {
+            Step::ReadLeaderHistory(of) => {
                 let at = self.now + ANSWER;
                 let daemon = self.daemon(name);
                 let epoch = daemon.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
@@ -422,7 +422,7 @@ pub(super) const fn only_asks(step: &Step) -> bool {
         Step::Ask(_)
             | Step::AskToDetach(_)
             | Step::Fence(_)
-            | Step::ReadLineage(_)
+            | Step::ReadLeaderHistory(_)
             | Step::SeekLeave(_)
             | Step::SeekVotes { .. }
             | Step::GoOn { .. }

@@ -302,6 +302,6 @@ impl World {
             Some(Versioned { value: SyncState { standbys, .. }, .. }) => standbys.iter().cloned().collect(),
             None => return wanted == ["none"],
         };
-        if found.is_empty() { wanted == ["nobody"] } else { found == wanted }
+        if found.is_empty() { wanted == ["none"] } else { found == wanted }
     }
 }

@@ -43,13 +43,13 @@ enum ChaosCommand {
     /// faults cause for the same clients.
     Bench(BenchArgs),
     /// Causes faults in a real cluster with clients, from a scenario or at random, and checks the
-    /// laws.
+    /// invariants.
     Run(RunArgs),
     /// Repeats GitLab's incident of 31 January 2017 on a real cluster: `rm -rf` on the primary, at
     /// the wrong prompt.
     #[command(name = "gitlab-2017")]
     Gitlab2017(DrillArgs),
-    /// Runs daemons that lack a safety on purpose; a law must notice each.
+    /// Runs daemons that lack a safety on purpose; an invariant must notice each.
     Canaries(CanaryArgs),
     /// Lists the scenarios for run.
     List,
@@ -104,7 +104,7 @@ enum ChaosCommand {
     },
 }
 
-/// Prints the error and exits with 2 if a command could not run. Exit status 1 means that a law was
+/// Prints the error and exits with 2 if a command could not run. Exit status 1 means that an invariant was
 /// broken.
 fn untried(ended: anyhow::Result<ExitCode>) -> ExitCode {
     ended.unwrap_or_else(|error| {

@@ -108,7 +108,7 @@ fn samples() -> Vec<Reason> {
         Reason::StepDown(n1()),
         Reason::LeaseLost,
         Reason::NeedClone(n1()),
-        Reason::ReadLineage(n1()),
+        Reason::ReadLeaderHistory(n1()),
         Reason::WaitForSettled(n1()),
         Reason::Diverged { fork: Lsn(0x0300_0000), timeline: Timeline(1) },
         Reason::RestoredCopy(n1()),

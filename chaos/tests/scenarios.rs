@@ -139,7 +139,7 @@ fn the_invariants_hold_under_random_faults() {
     assert!(wrong.is_empty(), "{} seeds fail (MATRIARCH_SEED=n shows one); the first:\n{first}", wrong.len());
 }
 
-/// Each planted fault must be found by its checker. Without it, no law may be broken.
+/// Each planted fault must be found by its checker. Without it, no invariant may be broken.
 #[test]
 fn every_checker_fires() {
     let mut uncaught = Vec::new();

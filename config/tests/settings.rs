@@ -447,7 +447,7 @@ fn our_own_settings_may_stand_in_either_document() {
     let document = json!({"matriarch": {"rewind": "never", "single": true}});
     let found = effective("", &document).matriarch;
     assert_eq!((found.rewind, found.single), (config::RewindPolicy::Never, true));
-    let local = node_with("", "matriarch: {rewind: capsule}");
+    let local = node_with("", "matriarch: {rewind: saved_wal}");
     let found = MergedSettings::of(&local, &cluster(&document), 15).matriarch;
     assert_eq!((found.rewind, found.single), (config::RewindPolicy::WalBackup, true));
     let local = node_with("", "matriarch: {rewind: snapshot, snapshot_command: /usr/local/bin/snap -v}");

@@ -107,7 +107,7 @@ mod tests {
         let leader = NodeName::new("n2").expect("a good name");
         let rewind = Task::Rewind { from: leader.clone() };
         let clone = Task::Reclone {
-            grounds: RemovalReason::FailedRewind,
+            removal_reason: RemovalReason::FailedRewind,
             leader: leader.clone(),
             from: leader.clone(),
             plain: false,

@@ -63,7 +63,7 @@ pub use postgres::{
 };
 pub use reason::{MemberProgress, Reason};
 pub use recorded_decision::RecordedDecision;
-pub use replica::history::{HistoryComparison, lineage};
+pub use replica::history::{HistoryComparison, compare_histories};
 pub use replica::upstream::address;
 pub use reply::RequestReply;
 pub use step::{SlotChange, SlotDropReason, Step};

@@ -60,7 +60,7 @@ pub enum Step {
     /// Ask these standbys to stop replicating from the old leader, and to report their status then.
     AskToDetach(BTreeSet<NodeName>),
     /// Read the timeline history of this member's server.
-    ReadLineage(NodeName),
+    ReadLeaderHistory(NodeName),
     /// Set the upstream of the standby; `None` stops streaming. Reloads instead of a restart if the
     /// server can.
     Follow(Option<Upstream>),
@@ -152,7 +152,7 @@ impl fmt::Display for Step {
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
             Self::GoOn { .. } => f.write_str("go on by their leave"),
-            Self::ReadLineage(of) => write!(f, "read lineage of {of}"),
+            Self::ReadLeaderHistory(of) => write!(f, "read history of {of}"),
             Self::Follow(Some(Upstream { member: Some(member), .. })) => write!(f, "follow {member}"),
             Self::Follow(Some(upstream)) => write!(f, "follow the other cluster at {}", upstream.host),
             Self::Follow(None) => f.write_str("follow no server"),

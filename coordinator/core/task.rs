@@ -81,7 +81,7 @@ pub enum Task {
     /// removed.
     Reclone {
         /// The reason, which is recorded in the quarantine.
-        grounds: RemovalReason,
+        removal_reason: RemovalReason,
         /// The leader that proves another copy.
         leader: NodeName,
         /// The source.
@@ -96,7 +96,7 @@ pub enum Task {
     /// Move the data directory to the quarantine. Runs only if the directory may be removed.
     Retire {
         /// The reason, which is recorded in the quarantine.
-        grounds: RemovalReason,
+        removal_reason: RemovalReason,
         /// The leader that proves another copy. `None` only after a failed bootstrap of this node.
         leader: Option<NodeName>,
     },

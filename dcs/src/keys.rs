@@ -47,7 +47,7 @@ pub enum RecordKey {
     Audit(NodeName),
     /// `matriarch/turn`: the lock for actions on a data directory, with its own lease (only
     /// matriarch).
-    Turn,
+    ClusterLock,
     /// `matriarch/unprotected`: set while two operators have disabled the protection (only
     /// matriarch).
     Unprotected,
@@ -113,7 +113,7 @@ impl ClusterKeys {
             RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
             RecordKey::Restores => format!("{base}/matriarch/restores"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
-            RecordKey::Turn => format!("{base}/matriarch/turn"),
+            RecordKey::ClusterLock => format!("{base}/matriarch/turn"),
         }
     }
 
@@ -135,7 +135,7 @@ impl ClusterKeys {
             "matriarch/epoch" => RecordKey::Epoch,
             "matriarch/claim" => RecordKey::Claim,
             "matriarch/voters" => RecordKey::Voters,
-            "matriarch/turn" => RecordKey::Turn,
+            "matriarch/turn" => RecordKey::ClusterLock,
             "matriarch/unprotected" => RecordKey::Unprotected,
             "matriarch/secret" => RecordKey::Secret,
             "matriarch/repositories" => RecordKey::Repositories,
@@ -188,7 +188,7 @@ mod tests {
             RecordKey::Claim,
             RecordKey::Voters,
             RecordKey::Audit(name("node1")),
-            RecordKey::Turn,
+            RecordKey::ClusterLock,
             RecordKey::Unprotected,
             RecordKey::Secret,
             RecordKey::Repositories,

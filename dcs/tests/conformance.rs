@@ -370,16 +370,16 @@ async fn a_cluster_is_initialised_once(fixture: StoreFixture) {
 async fn one_has_the_turn(fixture: StoreFixture) {
     let (one, other) = (fixture.node().await, fixture.node().await);
     let (mine, theirs) = (one.open_session(TTL).await.unwrap(), other.open_session(TTL).await.unwrap());
-    assert_eq!(one.take_turn(&mine, "n1: rewind").await.unwrap(), None);
-    assert_eq!(one.take_turn(&mine, "n1: rewind").await.unwrap(), None, "asking again is safe");
-    let held = other.take_turn(&theirs, "n2: clone").await.unwrap();
+    assert_eq!(one.take_cluster_lock(&mine, "n1: rewind").await.unwrap(), None);
+    assert_eq!(one.take_cluster_lock(&mine, "n1: rewind").await.unwrap(), None, "asking again is safe");
+    let held = other.take_cluster_lock(&theirs, "n2: clone").await.unwrap();
     assert_eq!(held.as_deref(), Some("n1: rewind"));
     let mut ends = std::pin::pin!(other.wait_for_lock());
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut ends).await.is_err(), "it goes on");
     one.close_session(mine).await.unwrap();
     tokio::time::timeout(TTL, ends).await.expect("its end is seen").unwrap();
     other.wait_for_lock().await.unwrap();
-    assert_eq!(other.take_turn(&theirs, "n2: clone").await.unwrap(), None);
+    assert_eq!(other.take_cluster_lock(&theirs, "n2: clone").await.unwrap(), None);
 }
 
 /// P022, P024, P032, P033: a guarded write succeeds only if the key has not changed since it was

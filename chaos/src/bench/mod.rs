@@ -88,7 +88,7 @@ impl BenchCase {
     ];
 
     /// The fault, its target and its duration in milliseconds. `None` for a stopped daemon.
-    fn strike(self) -> Option<(Fault, FaultTarget, u64)> {
+    fn inject(self) -> Option<(Fault, FaultTarget, u64)> {
         Some(match self {
             Self::DaemonStopped => return None,
             Self::Switchover => (Fault::Operator(OperatorAction::Switchover), FaultTarget::Leader, 0),
@@ -140,7 +140,7 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
             println!("{program}, run {run} of {}", args.runs);
             if let Err(why) = round::play(*program, args, machine.hosts, taken).await {
                 // If the first run fails, all others would fail too.
-                anyhow::ensure!(!taken.felt.is_empty(), "{program} cannot be measured: {why:#}");
+                anyhow::ensure!(!taken.impact.is_empty(), "{program} cannot be measured: {why:#}");
                 println!("  broke off: {why:#}");
                 broken.push(format!("run {run} of {program} ({why:#})"));
             }

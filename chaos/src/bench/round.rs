@@ -75,10 +75,10 @@ pub async fn play(
     let applies =
         |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
-        let felt =
-            strike(*case, &field, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
-        println!("  {}: {felt}", case.words());
-        taken.felt.entry(*case).or_default().push(felt);
+        let impact =
+            inject(*case, &field, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
+        println!("  {}: {impact}", case.words());
+        taken.impact.entry(*case).or_default().push(impact);
     }
     Ok(())
 }
@@ -151,7 +151,7 @@ async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow
 }
 
 /// Injects one fault and measures its effect on the clients.
-async fn strike(
+async fn inject(
     case: BenchCase,
     field: &FaultedCluster,
     bouncer: &PgBouncer,
@@ -162,33 +162,33 @@ async fn strike(
     clients::tables(leader).await?;
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let crowd = RunningClients::start(routed, &cluster.servers(), 1, &history_writer);
+    let running_clients = RunningClients::start(routed, &cluster.servers(), 1, &history_writer);
     let applications = Applications::start(leader, &[bouncer.address], EACH).await?;
-    acknowledged(&crowd, &history_writer).await?;
+    acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(CALM).await;
     let (from, began) = (history_writer.now(), Moment::now());
-    if let Some((fault, on, for_ms)) = case.strike() {
-        let struck = fault::strike(field, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
-        let InjectedFault::Hit { cure, .. } = struck else { anyhow::bail!("the fault hit no node") };
+    if let Some((fault, on, for_ms)) = case.inject() {
+        let injected = fault::inject(field, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
+        let InjectedFault::Hit { undo, .. } = injected else { anyhow::bail!("the fault hit no node") };
         tokio::time::sleep(Duration::from_millis(for_ms).saturating_sub(Moment::now().since(began))).await;
-        fault::cure(field, cure).await?;
+        fault::undo(field, undo).await?;
     } else {
         leader.signal(Signal::TERM);
         leader.wait_end(PATIENCE).await?;
         field.start_node(leader)?;
     }
     let leader = cluster.wait_healthy(PATIENCE).await?;
-    acknowledged(&crowd, &history_writer).await?;
+    acknowledged(&running_clients, &history_writer).await?;
     applications.work().await?;
     tokio::time::sleep(CALM).await;
-    let (journal, behind) = (crowd.stop().await, applications.end().await);
-    let mut felt = felt(&journal, from, &present(leader, "writes").await?);
-    felt.lost += behind.acked.difference(&present(leader, "orders").await?).count();
-    (felt.errors, felt.wait) = (behind.failed.len(), behind.longest);
+    let (journal, behind) = (running_clients.stop().await, applications.end().await);
+    let mut impact = impact(&journal, from, &present(leader, "writes").await?);
+    impact.lost += behind.acked.difference(&present(leader, "orders").await?).count();
+    (impact.errors, impact.wait) = (behind.failed.len(), behind.longest);
     for (error, count) in counted(&behind.failed) {
         println!("  behind PgBouncer {count} times: {error}");
     }
-    Ok(felt)
+    Ok(impact)
 }
 
 /// Returns how often each error was seen, without the statement that failed.
@@ -201,10 +201,13 @@ fn counted(errors: &[String]) -> BTreeMap<&str, usize> {
 }
 
 /// Waits until a new row of the client through HAProxy is acknowledged.
-async fn acknowledged(crowd: &RunningClients, history_writer: &HistoryWriter) -> anyhow::Result<()> {
+async fn acknowledged(
+    running_clients: &RunningClients,
+    history_writer: &HistoryWriter,
+) -> anyhow::Result<()> {
     let asked = history_writer.now();
     until(PATIENCE, "acknowledged rows through HAProxy", async || {
-        Ok(crowd.newest_of(ROUTED).filter(|at| *at > asked).map(|_| ()))
+        Ok(running_clients.newest_of(ROUTED).filter(|at| *at > asked).map(|_| ()))
     })
     .await
 }
@@ -215,7 +218,7 @@ async fn present(leader: &ClusterNode, table: &str) -> anyhow::Result<BTreeSet<i
 }
 
 /// The effect on the clients of a fault that began at `from`. `present` are the rows at the end.
-fn felt(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> ClientImpact {
+fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> ClientImpact {
     let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
     let lost = acked().filter(|insert| !present.contains(&insert.id)).count();
     ClientImpact {
@@ -265,8 +268,8 @@ mod tests {
         journal.inserts.push(row(6, 100, 13 * second + 500_000, 0, 1));
         journal.inserts.push(row(7, 101, 13 * second + 600_000, 1, 2));
         let present = BTreeSet::from([1, 2, 3, 4, 5, 7]);
-        let felt = felt(&journal, 10 * second, &present);
-        assert_eq!((felt.outage, felt.lost), (Duration::from_secs(3), 1));
-        assert_eq!(felt.overlap, Duration::from_millis(499));
+        let impact = impact(&journal, 10 * second, &present);
+        assert_eq!((impact.outage, impact.lost), (Duration::from_secs(3), 1));
+        assert_eq!(impact.overlap, Duration::from_millis(499));
     }
 }

@@ -97,7 +97,7 @@ impl IdleMetric {
 #[derive(Debug, Default)]
 pub struct Measurements {
     /// The effects of each fault, one per run.
-    pub felt: BTreeMap<BenchCase, Vec<ClientImpact>>,
+    pub impact: BTreeMap<BenchCase, Vec<ClientImpact>>,
     /// The measurements before the faults.
     idle: BTreeMap<IdleMetric, Vec<f64>>,
 }
@@ -155,36 +155,36 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
     text.push('\n');
     for case in BenchCase::ALL {
         let counts: Vec<usize> =
-            taken.iter().filter_map(|(_, taken)| taken.felt.get(&case).map(Vec::len)).collect();
+            taken.iter().filter_map(|(_, taken)| taken.impact.get(&case).map(Vec::len)).collect();
         let Some(rounds) = counts.iter().min() else { continue };
         let _infallible = write!(text, "| {} ({rounds}) |", case.words());
         for (_, taken) in taken {
-            text.push_str(&cells(taken.felt.get(&case).map(Vec::as_slice).unwrap_or_default()));
+            text.push_str(&cells(taken.impact.get(&case).map(Vec::as_slice).unwrap_or_default()));
         }
         text.push('\n');
     }
     text
 }
 
-fn cells(felt: &[ClientImpact]) -> String {
-    if felt.is_empty() {
+fn cells(impact: &[ClientImpact]) -> String {
+    if impact.is_empty() {
         return " – | – | – | – | – | – |".to_owned();
     }
-    let lost = felt.iter().map(|felt| felt.lost).max().unwrap_or_default();
-    let overlap = felt.iter().map(|felt| felt.overlap).max().unwrap_or_default();
+    let lost = impact.iter().map(|impact| impact.lost).max().unwrap_or_default();
+    let overlap = impact.iter().map(|impact| impact.overlap).max().unwrap_or_default();
     let overlap = match overlap.is_zero() {
         true => "0".to_owned(),
         false => format!("{:.2}", overlap.as_secs_f64()),
     };
-    let (routed, direct) = (outages(felt, |felt| felt.outage), outages(felt, |felt| felt.direct));
-    let errors = felt.iter().map(|felt| felt.errors).max().unwrap_or_default();
-    let wait = outages(felt, |felt| felt.wait);
+    let (routed, direct) = (outages(impact, |impact| impact.outage), outages(impact, |impact| impact.direct));
+    let errors = impact.iter().map(|impact| impact.errors).max().unwrap_or_default();
+    let wait = outages(impact, |impact| impact.wait);
     format!(" {routed} | {direct} | {lost} | {overlap} | {errors} | {wait} |")
 }
 
 /// The median, followed by the worst value in brackets.
-fn outages(felt: &[ClientImpact], of: impl Fn(&ClientImpact) -> Duration) -> String {
-    let mut outages: Vec<Duration> = felt.iter().map(of).collect();
+fn outages(impact: &[ClientImpact], of: impl Fn(&ClientImpact) -> Duration) -> String {
+    let mut outages: Vec<Duration> = impact.iter().map(of).collect();
     outages.sort_unstable();
     let median = outages.get(outages.len() / 2).copied().unwrap_or_default();
     let worst = outages.last().copied().unwrap_or_default();
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_median_the_worst_and_what_is_missing_are_shown() {
-        let felt = |outage, lost, overlap| ClientImpact {
+        let impact = |outage, lost, overlap| ClientImpact {
             outage: Duration::from_millis(outage),
             direct: Duration::from_millis(outage / 10),
             lost,
@@ -206,10 +206,13 @@ mod tests {
             wait: Duration::from_millis(outage),
         };
         let mut one = Measurements::default();
-        one.felt.insert(BenchCase::DaemonFrozen, vec![felt(900, 0, 0), felt(5_000, 3, 0), felt(1_000, 1, 0)]);
+        one.impact.insert(
+            BenchCase::DaemonFrozen,
+            vec![impact(900, 0, 0), impact(5_000, 3, 0), impact(1_000, 1, 0)],
+        );
         one.idle.insert(IdleMetric::Traffic, vec![3.0, 1.0, 2.0]);
         let mut other = Measurements::default();
-        other.felt.insert(BenchCase::DaemonFrozen, vec![felt(20_000, 7, 12_500)]);
+        other.impact.insert(BenchCase::DaemonFrozen, vec![impact(20_000, 7, 12_500)]);
         let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
         let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 7 | 12.50 | 7 | 20.00 (20.00) |";

@@ -1,4 +1,4 @@
-//! A correct history of one failover from n1 to n2 under writes. The tests of the laws damage it.
+//! A correct history of one failover from n1 to n2 under writes. The tests of the invariants damage it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::workload::history::{
 
 const SECOND: u64 = 1_000_000;
 
-/// A history that keeps every law.
+/// A history that keeps every invariant.
 #[must_use]
 pub fn honest() -> RunHistory {
     let all = scenarios::all();
@@ -97,7 +97,7 @@ fn journal() -> ClientHistory {
 }
 
 fn end() -> FinalState {
-    let lineage = |node| TimelinesOnDisk {
+    let timelines = |node| TimelinesOnDisk {
         node,
         files: BTreeMap::from([(2, vec![(1, 0x300_0000)])]),
         segments: BTreeMap::from([("000000010000000000000002".to_owned(), "same".to_owned())]),
@@ -111,7 +111,7 @@ fn end() -> FinalState {
         registers: BTreeMap::from([(0, 3)]),
         money: Some(800),
         differing: Vec::new(),
-        lineage: (0..3).map(lineage).collect(),
+        timelines: (0..3).map(timelines).collect(),
         forks: BTreeMap::from([(2, 0x300_0000)]),
     }
 }

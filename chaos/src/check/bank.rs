@@ -1,4 +1,4 @@
-//! Law: the sum of all accounts stays the same and no balance is negative, on every node and at any
+//! Invariant: the sum of all accounts stays the same and no balance is negative, on every node and at any
 //! time. Each transfer is one transaction, so every snapshot on a primary or replica shows the same
 //! sum. A partly applied transaction or mixed histories would change it.
 
@@ -6,9 +6,9 @@ use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
 use crate::workload::bank::{ACCOUNTS, EACH};
 
-const LAW: &str = "the bank's money stays the same";
+const INVARIANT: &str = "the bank's money stays the same";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let total = i64::try_from(ACCOUNTS * EACH).unwrap_or_default();
@@ -30,7 +30,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     }
     let [ok, failed, unknown] = history.journal.transfers;
     let words = format!("{} looks; transfers: {ok} done, {failed} refused, {unknown} unknown", looks.len());
-    CheckVerdict::of(LAW, complaints, words)
+    CheckVerdict::of(INVARIANT, complaints, words)
 }
 
 #[cfg(test)]

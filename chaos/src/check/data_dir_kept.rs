@@ -1,17 +1,17 @@
-//! Law (S4): a data directory that held a cluster is replaced only with a ticket, and the
+//! Invariant (S4): a data directory that held a cluster is replaced only with a ticket, and the
 //! quarantine still has it. The observer knows each directory by its inode, which a rename keeps.
 //! An operator's `mv` counts as a ticket. A directory that an operator emptied needs none.
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
 
-/// The law, in words.
-pub const LAW: &str = "no data directory is removed without a ticket";
+/// The invariant, in words.
+pub const INVARIANT: &str = "no data directory is removed without a ticket";
 
 /// The fault that empties a data directory. After it, nothing is left to retire.
 const EMPTIED: &str = "operator remove-data";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let mut complaints = Vec::new();
@@ -44,7 +44,11 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             ticket.why
         )
     }));
-    CheckVerdict::of(LAW, complaints, format!("{retired} directories were replaced, each with a ticket"))
+    CheckVerdict::of(
+        INVARIANT,
+        complaints,
+        format!("{retired} directories were replaced, each with a ticket"),
+    )
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! Law: the leader changes only because of a fault.
+//! Invariant: the leader changes only because of a fault.
 //! The start and end of every fault are known. If the leader key changes at another time, the
 //! failover was needless. Some time after each fault is allowed for its effects.
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at};
 
-const LAW: &str = "no role changes without a cause";
+const INVARIANT: &str = "no role changes without a cause";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     // The effects of a fault may take two leases, a restart and a rejoin.
@@ -25,7 +25,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             )
         });
     CheckVerdict::of(
-        LAW,
+        INVARIANT,
         complaints.collect(),
         format!("{} changes of the leader, each with its fault", changes.len()),
     )

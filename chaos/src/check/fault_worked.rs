@@ -1,4 +1,4 @@
-//! Law: every fault of a named scenario took effect while clients were writing.
+//! Invariant: every fault of a named scenario took effect while clients were writing.
 //! A run without effective faults or without writes proves nothing.
 
 use crate::check::history::RunHistory;
@@ -6,11 +6,11 @@ use crate::check::{CheckOutcome, CheckVerdict, at};
 use crate::scenarios::RANDOM;
 use crate::workload::history::AttemptOutcome;
 
-const LAW: &str = "every fault took, under writes";
+const INVARIANT: &str = "every fault took, under writes";
 /// Minimum number of acknowledged rows in a run.
 const FEW: usize = 50;
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let chosen_by_chance = history.schedule.name == RANDOM;
@@ -34,9 +34,12 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         complaints.push(format!("only {acked} rows were acknowledged in the whole run"));
     }
     let took = history.happenings.iter().filter(|fault| fault.took).count();
-    let verdict =
-        CheckVerdict::of(LAW, complaints, format!("{took} faults took, {acked} rows were acknowledged"));
-    // In a random run some faults may have no effect. The law is then not judged.
+    let verdict = CheckVerdict::of(
+        INVARIANT,
+        complaints,
+        format!("{took} faults took, {acked} rows were acknowledged"),
+    );
+    // In a random run some faults may have no effect. The invariant is then not judged.
     if chosen_by_chance && verdict.finding == CheckOutcome::Broken && took > 0 && acked >= FEW {
         return CheckVerdict { finding: CheckOutcome::Silent, ..verdict };
     }

@@ -1,5 +1,5 @@
 //! The complete record of a run: schedule, faults, observed roles, client results and final state.
-//! The laws judge only this record. It is also the JSON format of a report.
+//! The invariants judge only this record. It is also the JSON format of a report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -97,7 +97,7 @@ pub struct FinalState {
     /// Nodes whose rows differ from the leader's, with the reason.
     pub differing: Vec<String>,
     /// Timelines and WAL of every node.
-    pub lineage: Vec<TimelinesOnDisk>,
+    pub timelines: Vec<TimelinesOnDisk>,
     /// The position at which each timeline after the first began.
     pub forks: BTreeMap<u32, u64>,
 }

@@ -1,4 +1,4 @@
-//! Law: transactions have snapshot isolation, as REPEATABLE READ of Postgres promises, also across
+//! Invariant: transactions have snapshot isolation, as REPEATABLE READ of Postgres promises, also across
 //! failovers. Clients append to lists and read them. The checker (adya, after Elle) looks for
 //! anomalies: G0, G1, G-single, lost or reordered appends. SERIALIZABLE is not checked.
 
@@ -7,40 +7,40 @@ use adya::{History as Operations, Opts, Valid, Workload};
 use crate::check::history::RunHistory;
 use crate::check::{CheckOutcome, CheckVerdict};
 
-const LAW: &str = "transactions are snapshot-isolated";
+const INVARIANT: &str = "transactions are snapshot-isolated";
 /// The isolation level that is checked.
 const MODEL: &str = "snapshot-isolation";
 
-/// Judges a run by this law. Without synchronous replication a failover may lose rows that were
+/// Judges a run by this invariant. Without synchronous replication a failover may lose rows that were
 /// read.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
         return CheckVerdict::silent(
-            LAW,
+            INVARIANT,
             "commits wait for no standby in this run: what was read may be lost",
         );
     }
     let lines = &history.journal.transactions;
     if lines.is_empty() {
-        return CheckVerdict::silent(LAW, "no transaction was recorded");
+        return CheckVerdict::silent(INVARIANT, "no transaction was recorded");
     }
     let operations = match Operations::from_json(&lines.join("\n")) {
         Ok(operations) => operations,
         Err(error) => {
             let words = vec![format!("the recorded transactions cannot be read: {error}")];
-            return CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words };
+            return CheckVerdict { invariant: INVARIANT.to_owned(), finding: CheckOutcome::Broken, words };
         }
     };
     let options = Opts { models: vec![MODEL.into()], ..Opts::default() };
     let report = adya::check(&operations, Workload::ListAppend, &options);
     let committed = lines.iter().filter(|line| line.contains("\"type\":\"ok\"")).count();
     match report.valid {
-        Valid::True => CheckVerdict::kept(LAW, format!("{committed} committed transactions")),
-        Valid::Unknown => CheckVerdict::silent(LAW, "nothing could be inferred from what was read"),
+        Valid::True => CheckVerdict::kept(INVARIANT, format!("{committed} committed transactions")),
+        Valid::Unknown => CheckVerdict::silent(INVARIANT, "nothing could be inferred from what was read"),
         Valid::False => {
             let words = vec![format!("found: {}", report.anomaly_types.join(", "))];
-            CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words }
+            CheckVerdict { invariant: INVARIANT.to_owned(), finding: CheckOutcome::Broken, words }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Law (S3): without synchronous replication a failover loses only the last writes of an epoch. The
+//! Invariant (S3): without synchronous replication a failover loses only the last writes of an epoch. The
 //! limit is `maximum_lag_on_failover` plus the WAL written since the leader last published its
 //! position.
 //! That position is at most one lease old, because a leader that cannot publish it loses its lease.
@@ -9,20 +9,23 @@ use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name, no_lost_commit};
 use crate::workload::history::{AttemptOutcome, Insert};
 
-const LAW: &str = "a failover loses no more than the bound";
+const INVARIANT: &str = "a failover loses no more than the bound";
 /// `maximum_lag_on_failover` in every cluster of the harness.
 const LAG: u64 = 1_048_576;
 /// Size of a commit record and its neighbours: a client reads the WAL position before its commit.
 const SLACK: u64 = 64 * 1024;
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if history.schedule.commits.are_kept() {
-        return CheckVerdict::silent(LAW, "commits are kept in this run");
+        return CheckVerdict::silent(INVARIANT, "commits are kept in this run");
     }
     if history.end.leader.is_none() {
-        return CheckVerdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
+        return CheckVerdict::silent(
+            INVARIANT,
+            "there is no leader at the end: there are no rows to look at",
+        );
     }
     let mut complaints = no_lost_commit::phantoms(history);
     let (mut rows, mut most) = (0, 0);
@@ -54,7 +57,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             ));
         }
     }
-    CheckVerdict::of(LAW, complaints, format!("{rows} rows lost, over {most} bytes at most"))
+    CheckVerdict::of(INVARIANT, complaints, format!("{rows} rows lost, over {most} bytes at most"))
 }
 
 /// Acknowledged rows by node and timeline, in WAL order.

@@ -1,6 +1,6 @@
-//! The laws: conditions that every run must meet. Each has its own file with the reason and a test
+//! The invariants: conditions that every run must meet. Each has its own file with the reason and a test
 //! that breaks it.
-//! A law reads only the recorded history, so old reports can be judged again.
+//! An invariant reads only the recorded history, so old reports can be judged again.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,23 +23,23 @@ pub mod single_writer;
 #[cfg(test)]
 pub(crate) mod bad_history;
 
-/// The result of a law.
+/// The result of an invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CheckOutcome {
-    /// The run kept the law.
+    /// The run kept the invariant.
     Kept,
-    /// The run broke the law.
+    /// The run broke the invariant.
     Broken,
-    /// The law does not apply to this run, or there is no data to judge.
+    /// The invariant does not apply to this run, or there is no data to judge.
     Silent,
 }
 
-/// The verdict of a law on one run.
+/// The verdict of an invariant on one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckVerdict {
-    /// The law, in words.
-    pub law: String,
+    /// The invariant, in words.
+    pub invariant: String,
     /// The result.
     pub finding: CheckOutcome,
     /// The details, one sentence each.
@@ -47,32 +47,32 @@ pub struct CheckVerdict {
 }
 
 impl CheckVerdict {
-    fn kept(law: &str, words: impl Into<String>) -> Self {
-        Self { law: law.to_owned(), finding: CheckOutcome::Kept, words: vec![words.into()] }
+    fn kept(invariant: &str, words: impl Into<String>) -> Self {
+        Self { invariant: invariant.to_owned(), finding: CheckOutcome::Kept, words: vec![words.into()] }
     }
 
-    fn silent(law: &str, why: impl Into<String>) -> Self {
-        Self { law: law.to_owned(), finding: CheckOutcome::Silent, words: vec![why.into()] }
+    fn silent(invariant: &str, why: impl Into<String>) -> Self {
+        Self { invariant: invariant.to_owned(), finding: CheckOutcome::Silent, words: vec![why.into()] }
     }
 
     /// Broken if there are complaints. Otherwise kept, with the text `kept`.
-    fn of(law: &str, complaints: Vec<String>, kept: impl Into<String>) -> Self {
+    fn of(invariant: &str, complaints: Vec<String>, kept: impl Into<String>) -> Self {
         if complaints.is_empty() {
-            return Self::kept(law, kept);
+            return Self::kept(invariant, kept);
         }
         let more = complaints.len().saturating_sub(SHOWN);
         let mut words: Vec<String> = complaints.into_iter().take(SHOWN).collect();
         if more > 0 {
             words.push(format!("and {more} more"));
         }
-        Self { law: law.to_owned(), finding: CheckOutcome::Broken, words }
+        Self { invariant: invariant.to_owned(), finding: CheckOutcome::Broken, words }
     }
 }
 
-/// Maximum number of complaints that are shown for one law.
+/// Maximum number of complaints that are shown for one invariant.
 const SHOWN: usize = 8;
 
-/// Judges a run by every law.
+/// Judges a run by every invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> Vec<CheckVerdict> {
     vec![

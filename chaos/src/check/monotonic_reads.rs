@@ -1,4 +1,4 @@
-//! Law (S6): in strict mode a row that was read is never lost. In every mode the position of a
+//! Invariant (S6): in strict mode a row that was read is never lost. In every mode the position of a
 //! standby never goes back within one connection.
 //! In strict mode a row is visible only after all members that may lead have it.
 //! A position goes back only if the server was rewound while clients were connected.
@@ -9,9 +9,9 @@ use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
 use crate::scenarios::schedule::CommitMode;
 
-const LAW: &str = "what was read does not vanish";
+const INVARIANT: &str = "what was read does not vanish";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let looks = &history.journal.looks;
@@ -47,7 +47,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let rows =
         if is_strict { "all rows that were read are there" } else { "rows are judged in strict mode only" };
     CheckVerdict::of(
-        LAW,
+        INVARIANT,
         complaints,
         format!("{} looks on {} connections; {rows}", looks.len(), newest.len()),
     )

@@ -1,4 +1,4 @@
-//! Law (S1): with synchronous replication every acknowledged row exists, and no row exists that no
+//! Invariant (S1): with synchronous replication every acknowledged row exists, and no row exists that no
 //! client wrote.
 //! Only a standby that has flushed the commit may lead next. A cancelled wait gives a warning, so
 //! the row's fate is unknown. Rows written to a server that was promoted by hand may be lost.
@@ -9,27 +9,30 @@ use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
 use crate::workload::history::{AttemptOutcome, Insert};
 
-/// The law, in words.
-pub const LAW: &str = "every acknowledged row is there";
+/// The invariant, in words.
+pub const INVARIANT: &str = "every acknowledged row is there";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
         return CheckVerdict::silent(
-            LAW,
+            INVARIANT,
             "commits wait for no standby in this run: see the bound of the loss",
         );
     }
     if history.end.leader.is_none() {
-        return CheckVerdict::silent(LAW, "there is no leader at the end: there are no rows to look at");
+        return CheckVerdict::silent(
+            INVARIANT,
+            "there is no leader at the end: there are no rows to look at",
+        );
     }
     let complaints = lost(history).into_iter().map(told).chain(phantoms(history)).collect();
     let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();
     let unknown =
         history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Unknown).count();
     CheckVerdict::of(
-        LAW,
+        INVARIANT,
         complaints,
         format!("{acked} acknowledged rows are there; {unknown} had no confirmation"),
     )

@@ -1,4 +1,4 @@
-//! Law (S5): all nodes have one history. Each timeline has one start, and each WAL segment the same
+//! Invariant (S5): all nodes have one history. Each timeline has one start, and each WAL segment the same
 //! bytes on every node.
 //! Two primaries would leave two starts of one timeline or two contents of one segment. Only
 //! complete segments before the end of their timeline are compared, because later bytes may differ.
@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, name};
 
-const LAW: &str = "there is one lineage";
+const INVARIANT: &str = "all servers have one history";
 
 /// The nodes that have each version.
 type Versions<'a, T> = BTreeMap<&'a T, Vec<String>>;
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
-    let nodes = &history.end.lineage;
+    let nodes = &history.end.timelines;
     if nodes.is_empty() {
-        return CheckVerdict::silent(LAW, "no disk was looked at");
+        return CheckVerdict::silent(INVARIANT, "no disk was looked at");
     }
     let mut complaints = Vec::new();
     let mut files: BTreeMap<u32, Versions<'_, Vec<(u32, u64)>>> = BTreeMap::new();
@@ -57,7 +57,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         segments.values().filter(|versions| versions.values().map(Vec::len).sum::<usize>() > 1).count();
     let words =
         format!("{} timelines begin in one place each, {compared} segments were compared", files.len());
-    CheckVerdict::of(LAW, complaints, words)
+    CheckVerdict::of(INVARIANT, complaints, words)
 }
 
 #[cfg(test)]
@@ -70,13 +70,13 @@ mod tests {
         let honest = bad_history::honest();
         assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
         let mut forked = bad_history::honest();
-        forked.end.lineage[1].files.insert(2, vec![(1, 0x300_0099)]);
+        forked.end.timelines[1].files.insert(2, vec![(1, 0x300_0099)]);
         assert_eq!(judge(&forked).finding, CheckOutcome::Broken);
         let mut torn = bad_history::honest();
-        torn.end.lineage[1].segments.insert("000000010000000000000002".into(), "other".into());
+        torn.end.timelines[1].segments.insert("000000010000000000000002".into(), "other".into());
         assert_eq!(judge(&torn).finding, CheckOutcome::Broken);
         let mut strange = bad_history::honest();
-        strange.end.lineage[1].system = "42".into();
+        strange.end.timelines[1].system = "42".into();
         assert_eq!(judge(&strange).finding, CheckOutcome::Broken);
     }
 }

@@ -1,4 +1,4 @@
-//! Law (L1, L3): after the last fault the cluster becomes healthy within the time limit and without
+//! Invariant (L1, L3): after the last fault the cluster becomes healthy within the time limit and without
 //! an operator.
 //! Healthy means: one leader, every other member streams from it on its timeline, and writes are
 //! acknowledged.
@@ -6,14 +6,14 @@
 use crate::check::history::RunHistory;
 use crate::check::{CheckOutcome, CheckVerdict};
 
-const LAW: &str = "well again in time, by itself";
+const INVARIANT: &str = "well again in time, by itself";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let limit = history.schedule.converge_ms;
     match history.end.converged_ms {
-        Some(took) if took <= limit => CheckVerdict::kept(LAW, format!("after {:.1} s", seconds(took))),
+        Some(took) if took <= limit => CheckVerdict::kept(INVARIANT, format!("after {:.1} s", seconds(took))),
         Some(took) => {
             late(format!("only after {:.1} s, the limit is {:.0} s", seconds(took), seconds(limit)))
         }
@@ -26,7 +26,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
 }
 
 fn late(words: String) -> CheckVerdict {
-    CheckVerdict { law: LAW.to_owned(), finding: CheckOutcome::Broken, words: vec![words] }
+    CheckVerdict { invariant: INVARIANT.to_owned(), finding: CheckOutcome::Broken, words: vec![words] }
 }
 
 fn seconds(millis: u64) -> f64 {

@@ -1,4 +1,4 @@
-//! Law: the acknowledged compare-and-set changes of a row form one chain.
+//! Invariant: the acknowledged compare-and-set changes of a row form one chain.
 //! Every new value is unique, and a change succeeds only if the row has the expected old value.
 //! Two changes from the same value, or a missing one, show that there were two histories.
 
@@ -9,14 +9,14 @@ use crate::check::{CheckVerdict, at, name};
 use crate::workload::history::{AttemptOutcome, CompareAndSet};
 use crate::workload::register::ROWS;
 
-const LAW: &str = "compare-and-sets are one chain";
+const INVARIANT: &str = "compare-and-sets are one chain";
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
         return CheckVerdict::silent(
-            LAW,
+            INVARIANT,
             "commits wait for no standby in this run: a lost change may be made again",
         );
     }
@@ -50,7 +50,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             )
         }));
     }
-    CheckVerdict::of(LAW, complaints, format!("{} changes, each from the one before", acked().count()))
+    CheckVerdict::of(INVARIANT, complaints, format!("{} changes, each from the one before", acked().count()))
 }
 
 fn told(change: &CompareAndSet) -> String {

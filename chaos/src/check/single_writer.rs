@@ -1,4 +1,4 @@
-//! Law (S2): two primaries never take writes at the same time. After a new epoch acknowledged a
+//! Invariant (S2): two primaries never take writes at the same time. After a new epoch acknowledged a
 //! write, an older epoch must not acknowledge a write that was sent later.
 //! All clients use one monotonic clock. An epoch is a node on a timeline; a server that was
 //! promoted by hand counts as a separate epoch.
@@ -9,8 +9,8 @@ use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at, name};
 use crate::workload::history::{AttemptOutcome, Insert};
 
-/// The law, in words.
-pub const LAW: &str = "writers never overlap";
+/// The invariant, in words.
+pub const INVARIANT: &str = "writers never overlap";
 /// How long a server may take writes after a promotion by hand, in microseconds.
 /// The daemon notices it within one `loop_wait` (1 s here) and then stops the server.
 const BY_HAND: u64 = 2_500_000;
@@ -26,7 +26,7 @@ struct WritePeriod {
     last: (u64, u64),
 }
 
-/// Judges a run by this law.
+/// Judges a run by this invariant.
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let epochs = epochs_of(history);
@@ -51,7 +51,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             crate::check::history::seconds(micros) * 1000.0
         ),
     };
-    CheckVerdict::of(LAW, complaints.collect(), words)
+    CheckVerdict::of(INVARIANT, complaints.collect(), words)
 }
 
 /// The longest overlap, in microseconds.

@@ -116,19 +116,19 @@ pub enum InjectedFault {
         /// What was done, and how it was verified.
         words: String,
         /// How to end the fault.
-        cure: FaultRepair,
+        undo: FaultRepair,
     },
     /// There was no target. The text says why.
     Missed(String),
 }
 
 impl InjectedFault {
-    fn hit(node: u8, words: impl Into<String>, cure: FaultRepair) -> Self {
-        Self::Hit { node: Some(node), words: words.into(), cure }
+    fn hit(node: u8, words: impl Into<String>, undo: FaultRepair) -> Self {
+        Self::Hit { node: Some(node), words: words.into(), undo }
     }
 
-    fn all(words: impl Into<String>, cure: FaultRepair) -> Self {
-        Self::Hit { node: None, words: words.into(), cure }
+    fn all(words: impl Into<String>, undo: FaultRepair) -> Self {
+        Self::Hit { node: None, words: words.into(), undo }
     }
 }
 
@@ -165,8 +165,8 @@ pub enum FaultRepair {
 ///
 /// # Errors
 /// If it did not take effect.
-pub async fn strike(field: &FaultedCluster, strike: &ScheduledFault) -> anyhow::Result<InjectedFault> {
-    let wanted = match (strike.on, strike.fault) {
+pub async fn inject(field: &FaultedCluster, inject: &ScheduledFault) -> anyhow::Result<InjectedFault> {
+    let wanted = match (inject.on, inject.fault) {
         (FaultTarget::Store | FaultTarget::All, _) => None,
         (on, _) => match field.choose(on).await {
             Some(node) => Some(node),
@@ -177,10 +177,10 @@ pub async fn strike(field: &FaultedCluster, strike: &ScheduledFault) -> anyhow::
         field.remember(node);
     }
     let node = wanted.unwrap_or_default();
-    match strike.fault {
-        Fault::Kill(part) => processes::kill(field, node, part, strike.lasts()).await,
+    match inject.fault {
+        Fault::Kill(part) => processes::kill(field, node, part, inject.lasts()).await,
         Fault::Freeze(part) => processes::freeze(field, node, part).await,
-        Fault::HostDies if strike.on == FaultTarget::All => processes::all_hosts_die(field).await,
+        Fault::HostDies if inject.on == FaultTarget::All => processes::all_hosts_die(field).await,
         Fault::HostDies => processes::host_dies(field, node, None).await,
         Fault::PowerCut => {
             let (number, _) = partition::cut(field, node, Partition::Everything).await?;
@@ -194,7 +194,7 @@ pub async fn strike(field: &FaultedCluster, strike: &ScheduledFault) -> anyhow::
         Fault::DiskStalls => disk::trouble(field, node, disk::DiskFault::Stalled).await,
         Fault::Starved(percent) => cpu::starve(field, node, percent).await,
         Fault::Squeezed(mebibytes) => memory::squeeze(field, node, mebibytes).await,
-        Fault::Operator(act) => operator::act(field, node, act, strike.lasts()).await,
+        Fault::Operator(act) => operator::act(field, node, act, inject.lasts()).await,
         Fault::ClockSteps(seconds) => clock::step(field, node, seconds).await,
     }
 }
@@ -203,8 +203,8 @@ pub async fn strike(field: &FaultedCluster, strike: &ScheduledFault) -> anyhow::
 ///
 /// # Errors
 /// If it has not ended.
-pub async fn cure(field: &FaultedCluster, cure: FaultRepair) -> anyhow::Result<()> {
-    match cure {
+pub async fn undo(field: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
+    match undo {
         FaultRepair::None => Ok(()),
         FaultRepair::Continue(pids) => processes::go_on(&pids),
         FaultRepair::Release(held) => held.release(),

@@ -114,7 +114,7 @@ pub async fn act(
     }
 }
 
-async fn promote(index: u8, node: &ClusterNode, cure: FaultRepair) -> anyhow::Result<InjectedFault> {
+async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Result<InjectedFault> {
     anyhow::ensure!(node.cell("select pg_is_in_recovery()").await? == "t", "{} is no replica", node.name);
     let log = node.data().join("postmaster.pid");
     let before = std::fs::read_to_string(&log).unwrap_or_default();
@@ -128,7 +128,7 @@ async fn promote(index: u8, node: &ClusterNode, cure: FaultRepair) -> anyhow::Re
     effect
         .await
         .with_context(|| format!("pg_promote() on {} answered {answer}, and nothing happened", node.name))?;
-    Ok(InjectedFault::hit(index, format!("an operator ran pg_promote() on {}", node.name), cure))
+    Ok(InjectedFault::hit(index, format!("an operator ran pg_promote() on {}", node.name), undo))
 }
 
 async fn cancel_waits(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {

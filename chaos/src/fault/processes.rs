@@ -142,11 +142,11 @@ pub async fn kill(
     });
     gone.await.with_context(|| format!("SIGKILL of {part:?} on {} did not take", node.name))?;
     let words = format!("{} of {} killed ({victims:?} is gone)", in_words(part), node.name);
-    let cure = match part {
+    let undo = match part {
         NodeProcess::Daemon | NodeProcess::DaemonAndFencer => FaultRepair::Start(vec![index]),
         _ => FaultRepair::None,
     };
-    Ok(InjectedFault::hit(index, words, cure))
+    Ok(InjectedFault::hit(index, words, undo))
 }
 
 async fn appears(node: &ClusterNode, part: NodeProcess, limit: Duration) -> Option<Vec<i32>> {
@@ -233,11 +233,11 @@ pub async fn host_dies(
     node.kill();
     let left = process::within(&node.dir);
     anyhow::ensure!(left.is_empty(), "{} should be dead, but {left:?} lives", node.name);
-    let (how, cure) = match behind {
+    let (how, undo) = match behind {
         None => ("host", FaultRepair::Start(vec![index])),
         Some(number) => ("host, its line cut before,", FaultRepair::MendAndStart(number, vec![index])),
     };
-    Ok(InjectedFault::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), cure))
+    Ok(InjectedFault::hit(index, format!("the {how} of {} is dead ({count} processes)", node.name), undo))
 }
 
 /// Kills every process of every host, as in a power failure of the whole data centre.

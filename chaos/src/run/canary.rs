@@ -1,5 +1,5 @@
-//! Tests the harness with daemons that lack one safety on purpose. The matching law must then be
-//! broken. Otherwise a run that kept every law proves nothing.
+//! Tests the harness with daemons that lack one safety on purpose. The matching invariant must then be
+//! broken. Otherwise a run that kept every invariant proves nothing.
 //! These daemons are a separate build (`coordinator/fencing/test_faults.rs`) in its own directory.
 
 use std::path::Path;
@@ -31,13 +31,13 @@ impl Canary {
         }
     }
 
-    /// The law that must be broken.
+    /// The invariant that must be broken.
     #[must_use]
-    pub fn law(self) -> &'static str {
+    pub fn invariant(self) -> &'static str {
         match self {
-            Self::Fencer => check::single_writer::LAW,
-            Self::Gate => check::no_lost_commit::LAW,
-            Self::Proofs => check::data_dir_kept::LAW,
+            Self::Fencer => check::single_writer::INVARIANT,
+            Self::Gate => check::no_lost_commit::INVARIANT,
+            Self::Proofs => check::data_dir_kept::INVARIANT,
         }
     }
 
@@ -93,9 +93,13 @@ pub async fn run(args: &CanaryArgs) -> anyhow::Result<ExitCode> {
     for canary in chosen {
         let plan = canary.schedule(args.seed, args.store)?;
         match caught(canary, &plan, &machine, &args.to).await? {
-            Some(words) => println!("canary {}: CAUGHT: {}: {words}", canary.name(), canary.law()),
+            Some(words) => println!("canary {}: CAUGHT: {}: {words}", canary.name(), canary.invariant()),
             None => {
-                println!("canary {}: NOT CAUGHT: the law was kept: {}", canary.name(), canary.law());
+                println!(
+                    "canary {}: NOT CAUGHT: the invariant was kept: {}",
+                    canary.name(),
+                    canary.invariant()
+                );
                 missed.push(canary.name());
             }
         }
@@ -107,7 +111,7 @@ pub async fn run(args: &CanaryArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(1))
 }
 
-/// Runs one canary. Returns the first complaint of its law, or `None` if the law was kept.
+/// Runs one canary. Returns the first complaint of its invariant, or `None` if the invariant was kept.
 ///
 /// # Errors
 /// If the run fails, or if a fault did not take effect: such a run shows nothing.
@@ -125,7 +129,7 @@ pub async fn caught(
         "a fault of {} did not take",
         plan.name
     );
-    let found = verdicts.iter().find(|verdict| verdict.law == canary.law());
+    let found = verdicts.iter().find(|verdict| verdict.invariant == canary.invariant());
     let broken = found.filter(|verdict| verdict.finding == CheckOutcome::Broken);
     Ok(broken.map(|verdict| verdict.words.first().cloned().unwrap_or_default()))
 }
@@ -134,13 +138,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_canary_has_a_scenario_and_a_law() {
-        let laws: Vec<String> =
-            check::judge(&check::bad_history::honest()).into_iter().map(|verdict| verdict.law).collect();
+    fn every_canary_has_a_scenario_and_an_invariant() {
+        let invariants: Vec<String> = check::judge(&check::bad_history::honest())
+            .into_iter()
+            .map(|verdict| verdict.invariant)
+            .collect();
         for canary in crate::cluster::canary::Canary::ALL {
             let plan = canary.schedule(7, StoreKind::Etcd).unwrap();
             assert_eq!(plan.canary, Some(canary));
-            assert!(laws.iter().any(|law| law == canary.law()), "{laws:?}");
+            assert!(invariants.iter().any(|invariant| invariant == canary.invariant()), "{invariants:?}");
         }
     }
 }

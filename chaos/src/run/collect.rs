@@ -1,6 +1,6 @@
 //! Reads the state after a run: the rows on the leader, each node's timelines and WAL, and the
 //! quarantines.
-//! What cannot be read is left out, and the laws report that.
+//! What cannot be read is left out, and the invariants report that.
 
 use std::collections::BTreeMap;
 use std::fs::DirEntry;
@@ -43,9 +43,9 @@ pub async fn end(field: &FaultedCluster, mut end: FinalState) -> FinalState {
         }
     }
     for (index, node) in (0u8..).zip(nodes) {
-        end.lineage.push(lineage(index, node).await);
+        end.timelines.push(timelines(index, node).await);
     }
-    for file in end.lineage.iter().flat_map(|lineage| &lineage.files) {
+    for file in end.timelines.iter().flat_map(|timelines| &timelines.files) {
         if let Some((_, switch)) = file.1.last() {
             end.forks.entry(*file.0).or_insert(*switch);
         }
@@ -84,7 +84,7 @@ async fn same_rows(leader: &ClusterNode, replica: &ClusterNode) -> anyhow::Resul
     Ok(())
 }
 
-async fn lineage(index: u8, node: &ClusterNode) -> TimelinesOnDisk {
+async fn timelines(index: u8, node: &ClusterNode) -> TimelinesOnDisk {
     let wal = node.data().join("pg_wal");
     let names: Vec<String> = std::fs::read_dir(&wal)
         .into_iter()

@@ -1,5 +1,5 @@
 //! The commands `matriarch-chaos run`, `list` and `report`.
-//! Exit status 1 means that a law was broken, 2 that something could not be run.
+//! Exit status 1 means that an invariant was broken, 2 that something could not be run.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -106,7 +106,7 @@ async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
         }
     }
     if plans.len() > 1 {
-        println!("{} of {} runs kept every law", plans.len() - broken.len(), plans.len());
+        println!("{} of {} runs kept every invariant", plans.len() - broken.len(), plans.len());
     }
     if broken.is_empty() {
         return Ok(ExitCode::SUCCESS);
@@ -176,7 +176,7 @@ fn read_schedule(file: &Path) -> anyhow::Result<Schedule> {
 }
 
 /// Writes the JSON and HTML reports and prints the verdicts. Returns the run's name, and true if
-/// every law was kept.
+/// every invariant was kept.
 pub(super) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, bool)> {
     let verdicts = check::judge(history);
     let name = format!("{}-{}", history.schedule.name, history.schedule.seed);

@@ -1,6 +1,6 @@
 //! Executes a schedule on a real cluster: starts it, runs clients, injects and ends the faults,
 //! waits for recovery.
-//! Returns the history of the run. The laws judge it later.
+//! Returns the history of the run. The invariants judge it later.
 
 use futures::StreamExt;
 use std::time::Duration;
@@ -108,7 +108,7 @@ async fn under_clients(
 ) -> anyhow::Result<RunHistory> {
     let cluster = &field.cluster;
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let crowd = RunningClients::start(routed, &cluster.servers(), schedule.seed, history_writer);
+    let running_clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, history_writer);
     let notes = SharedObservations::default();
     let (stop, watching) = watch::channel(false);
     let mut observers = JoinSet::new();
@@ -118,18 +118,18 @@ async fn under_clients(
     let (happenings, end) = {
         let course = async {
             let happenings = strikes(schedule, field, history_writer, printer).await;
-            let end = settle(schedule, field, (&crowd, history_writer), printer).await;
+            let end = settle(schedule, field, (&running_clients, history_writer), printer).await;
             (happenings, end)
         };
         tokio::select! {
             played = course => played,
             () = store_watch(field, &notes, history_writer, printer) => (Vec::new(), FinalState::default()),
-            () = progress(&crowd, history_writer, printer) => (Vec::new(), FinalState::default()),
+            () = progress(&running_clients, history_writer, printer) => (Vec::new(), FinalState::default()),
         }
     };
     let length = history_writer.now();
     stop.send_replace(true);
-    let journal = crowd.stop().await;
+    let journal = running_clients.stop().await;
     while observers.join_next().await.is_some() {}
     let mut seen = notes.open().clone();
     seen.roles
@@ -162,7 +162,7 @@ async fn strikes(
     printer: RunPrinter,
 ) -> Vec<FaultRecord> {
     let start = Moment::now();
-    let each = schedule.strikes.iter().map(|strike| one(start, strike, field, history_writer, printer));
+    let each = schedule.strikes.iter().map(|inject| one(start, inject, field, history_writer, printer));
     let mut under_way: FuturesUnordered<_> = each.collect();
     let mut happenings = Vec::new();
     while let Some(happening) = under_way.next().await {
@@ -176,15 +176,15 @@ async fn strikes(
 
 async fn one(
     start: Moment,
-    strike: &ScheduledFault,
+    inject: &ScheduledFault,
     field: &FaultedCluster,
     history_writer: &HistoryWriter,
     printer: RunPrinter,
 ) -> FaultRecord {
-    tokio::time::sleep(strike.begins().saturating_sub(Moment::now().since(start))).await;
+    tokio::time::sleep(inject.begins().saturating_sub(Moment::now().since(start))).await;
     let from = history_writer.now();
     let mut happening = FaultRecord {
-        fault: strike.to_string(),
+        fault: inject.to_string(),
         node: None,
         from,
         to: from,
@@ -192,32 +192,32 @@ async fn one(
         took: false,
     };
     let began = Moment::now();
-    let cure = match fault::strike(field, strike).await {
-        Ok(InjectedFault::Hit { node, words, cure }) => {
+    let undo = match fault::inject(field, inject).await {
+        Ok(InjectedFault::Hit { node, words, undo }) => {
             printer.say(from, &format!("FAULT {words}"));
             (happening.node, happening.words, happening.took) = (node, words, true);
-            cure
+            undo
         }
         Ok(InjectedFault::Missed(words)) => {
-            printer.say(from, &format!("fault missed: {strike}: {words}"));
+            printer.say(from, &format!("fault missed: {inject}: {words}"));
             happening.words = words;
             FaultRepair::None
         }
         Err(error) => {
-            printer.say(from, &format!("THE FAULT DID NOT TAKE: {strike}: {error:#}"));
+            printer.say(from, &format!("THE FAULT DID NOT TAKE: {inject}: {error:#}"));
             happening.words = format!("{error:#}");
             FaultRepair::None
         }
     };
-    tokio::time::sleep(strike.lasts().saturating_sub(Moment::now().since(began))).await;
-    if let Err(error) = fault::cure(field, cure).await {
-        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {strike}: {error:#}"));
+    tokio::time::sleep(inject.lasts().saturating_sub(Moment::now().since(began))).await;
+    if let Err(error) = fault::undo(field, undo).await {
+        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {inject}: {error:#}"));
         happening.took = false;
         happening.words.push_str(&format!("; it did not end: {error:#}"));
     }
     happening.to = history_writer.now();
-    if happening.took && strike.for_ms > 1_000 {
-        printer.say(happening.to, &format!("ended: {strike}"));
+    if happening.took && inject.for_ms > 1_000 {
+        printer.say(happening.to, &format!("ended: {inject}"));
     }
     happening
 }
@@ -229,7 +229,7 @@ async fn settle(
     clients: (&RunningClients, &HistoryWriter),
     printer: RunPrinter,
 ) -> FinalState {
-    let ((crowd, history_writer), began) = (clients, Moment::now());
+    let ((running_clients, history_writer), began) = (clients, Moment::now());
     let mut end = FinalState::default();
     // Start daemons that have exited, as a supervisor such as systemd does.
     if let Err(error) = field.start(&field.all()) {
@@ -240,8 +240,10 @@ async fn settle(
         let leader = field.cluster.wait_healthy(limit).await?;
         let asked = history_writer.now();
         let left = limit.saturating_sub(Moment::now().since(began)).max(Duration::from_secs(5));
-        until(left, "acknowledged writes", async || Ok(crowd.acked().1.filter(|at| *at > asked).map(|_| ())))
-            .await?;
+        until(left, "acknowledged writes", async || {
+            Ok(running_clients.acked().1.filter(|at| *at > asked).map(|_| ()))
+        })
+        .await?;
         field.index(&leader.name).context("the leader is no node")
     };
     match well.await {
@@ -286,11 +288,11 @@ async fn store_watch(
 }
 
 /// Prints how many rows were acknowledged. Runs until it is cancelled.
-async fn progress(crowd: &RunningClients, history_writer: &HistoryWriter, printer: RunPrinter) {
+async fn progress(running_clients: &RunningClients, history_writer: &HistoryWriter, printer: RunPrinter) {
     let mut before = 0;
     loop {
         tokio::time::sleep(PROGRESS).await;
-        let ((acked, newest), now) = (crowd.acked(), history_writer.now());
+        let ((acked, newest), now) = (running_clients.acked(), history_writer.now());
         let silent = seconds(now.saturating_sub(newest.unwrap_or_default()));
         let out = if silent > 0.5 { format!(", OUT for {silent:.1} s") } else { String::new() };
         let rate = (acked - before) as f64 / PROGRESS.as_secs_f64();

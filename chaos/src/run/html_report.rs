@@ -38,7 +38,7 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
          <title>{0}, seed {1}</title><style>{STYLE}</style><body><h1>{0} <span class=\"{3}\">{2}</span></h1>",
         escape(&schedule.name),
         schedule.seed,
-        if is_well(verdicts) { "every law was kept" } else { "a law was broken" },
+        if is_well(verdicts) { "every invariant was kept" } else { "an invariant was broken" },
         if is_well(verdicts) { "kept" } else { "broken" },
     );
     let _infallible = write!(
@@ -56,13 +56,13 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
     );
     text.push_str(&timeline_svg::draw(history));
     text.push_str(KEY);
-    text.push_str("<h2>Laws</h2><table>");
+    text.push_str("<h2>Invariants</h2><table>");
     for verdict in verdicts {
         let (class, word) = word(verdict.finding);
         let _infallible = write!(
             text,
             "<tr><td class=\"n {class}\">{word}</td><td>{}</td><td>{}</td></tr>",
-            escape(&verdict.law),
+            escape(&verdict.invariant),
             verdict.words.iter().map(|words| escape(words)).collect::<Vec<_>>().join("<br>")
         );
     }
@@ -98,7 +98,7 @@ const KEY: &str = "<p class=\"key dim\"><span><i style=\"background:var(--p)\"><
     <span><i style=\"background:var(--gone)\"></i>silent, or nobody</span><span><i style=\"background:var(--w)\"></i>writes \
     acknowledged</span><span><i style=\"background:var(--fault);opacity:.5\"></i>fault, or writes out</span></p>";
 
-/// True if no law was broken.
+/// True if no invariant was broken.
 #[must_use]
 pub fn is_well(verdicts: &[CheckVerdict]) -> bool {
     verdicts.iter().all(|verdict| verdict.finding != CheckOutcome::Broken)
@@ -150,7 +150,7 @@ pub fn lines(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
         let (_, word) = word(verdict.finding);
         let mut words = verdict.words.iter();
         let first = words.next().map(String::as_str).unwrap_or_default();
-        let _infallible = writeln!(text, "  {word:<10}  {}: {first}", verdict.law);
+        let _infallible = writeln!(text, "  {word:<10}  {}: {first}", verdict.invariant);
         for more in words {
             let _infallible = writeln!(text, "              {more}");
         }
@@ -173,12 +173,15 @@ mod tests {
     fn a_page_says_what_was_kept_and_what_was_broken() {
         let honest = bad_history::honest();
         let page = html(&honest, &check::judge(&honest));
-        assert!(page.contains("every law was kept") && page.contains("<svg"), "{page}");
+        assert!(page.contains("every invariant was kept") && page.contains("<svg"), "{page}");
         let mut lossy = bad_history::honest();
         lossy.end.present.remove(&7);
         let verdicts = check::judge(&lossy);
         let page = html(&lossy, &verdicts);
-        assert!(page.contains("a law was broken") && page.contains("row 7 was acknowledged"), "{page}");
+        assert!(
+            page.contains("an invariant was broken") && page.contains("row 7 was acknowledged"),
+            "{page}"
+        );
         assert!(lines(&lossy, &verdicts).contains("BROKEN"));
     }
 }

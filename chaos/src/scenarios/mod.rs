@@ -68,7 +68,7 @@ impl Scenario {
     /// Adds a fault that starts `after_ms` after the start of the previous one. The first starts
     /// after 4 s.
     fn then(mut self, after_ms: u64, for_ms: u64, on: FaultTarget, fault: Fault) -> Self {
-        let before = self.strikes.last().map_or(4_000, |strike| strike.at_ms);
+        let before = self.strikes.last().map_or(4_000, |inject| inject.at_ms);
         self.strikes.push(ScheduledFault { at_ms: before + after_ms, for_ms, on, fault });
         self
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_every_scenario_strikes() {
+    fn names_are_unique_and_every_scenario_has_a_fault() {
         let all = all();
         let names: BTreeSet<&str> = all.iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all.len());

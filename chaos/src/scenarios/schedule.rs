@@ -82,7 +82,7 @@ impl Schedule {
     #[must_use]
     pub fn of(scenario: &Scenario, seed: u64, store: StoreKind) -> Self {
         let end =
-            scenario.strikes.iter().map(|strike| strike.at_ms + strike.for_ms).max().unwrap_or_default();
+            scenario.strikes.iter().map(|inject| inject.at_ms + inject.for_ms).max().unwrap_or_default();
         Self {
             version: VERSION,
             name: scenario.name.to_owned(),
@@ -147,7 +147,7 @@ impl Schedule {
     /// What the machine must have for these faults.
     #[must_use]
     pub fn needs(&self) -> std::collections::BTreeSet<FaultRequirement> {
-        self.strikes.iter().filter_map(|strike| strike.fault.needs()).collect()
+        self.strikes.iter().filter_map(|inject| inject.fault.needs()).collect()
     }
 
     /// True if a fault needs this.

@@ -90,9 +90,9 @@ impl Applications {
         let mut applications =
             Self { log: Arc::default(), running: JoinSet::new(), stop: watch::channel(false).0 };
         for server in servers {
-            for habit in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
+            for kind in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
                 let (log, stop) = (Arc::clone(&applications.log), applications.stop.subscribe());
-                applications.running.spawn(live(*server, habit, log, stop));
+                applications.running.spawn(live(*server, kind, log, stop));
             }
         }
         applications.work().await?;
@@ -132,20 +132,20 @@ fn lock<T>(value: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 async fn live(
     server: SocketAddr,
-    habit: ApplicationKind,
+    kind: ApplicationKind,
     log: Arc<ApplicationLog>,
     stop: watch::Receiver<bool>,
 ) {
     let mut session = None;
     while !*stop.borrow() {
         let began = Moment::now();
-        match work(server, habit, &log, &mut session).await {
+        match work(server, kind, &log, &mut session).await {
             Ok(rows) => {
                 lock(&log.acked).extend(rows);
                 log.count.fetch_add(1, Ordering::SeqCst);
             }
             Err(error) => {
-                lock(&log.failed).push(format!("{habit:?} through {server}: {error:#}"));
+                lock(&log.failed).push(format!("{kind:?} through {server}: {error:#}"));
                 session = None;
             }
         }
@@ -158,7 +158,7 @@ async fn live(
 /// Does one piece of work and returns the new rows.
 async fn work(
     server: SocketAddr,
-    habit: ApplicationKind,
+    kind: ApplicationKind,
     log: &ApplicationLog,
     session: &mut Option<SqlSession>,
 ) -> anyhow::Result<Vec<i64>> {
@@ -168,7 +168,7 @@ async fn work(
     };
     let id = log.next.fetch_add(2, Ordering::SeqCst);
     let insert = |id: i64| format!("insert into orders values ({id})");
-    let rows = match habit {
+    let rows = match kind {
         ApplicationKind::Insert | ApplicationKind::Reconnect => {
             open.rows(&insert(id), STATEMENT).await?;
             vec![id]
@@ -182,7 +182,7 @@ async fn work(
         ApplicationKind::Transaction | ApplicationKind::LongTransaction => {
             open.rows("begin", STATEMENT).await?;
             open.rows(&insert(id), STATEMENT).await?;
-            if habit == ApplicationKind::LongTransaction {
+            if kind == ApplicationKind::LongTransaction {
                 open.rows("select pg_sleep(0.1)", STATEMENT).await?;
             }
             open.rows(&insert(id + 1), STATEMENT).await?;
@@ -190,6 +190,6 @@ async fn work(
             vec![id, id + 1]
         }
     };
-    *session = Some(open).filter(|_| habit != ApplicationKind::Reconnect);
+    *session = Some(open).filter(|_| kind != ApplicationKind::Reconnect);
     Ok(rows)
 }

@@ -50,37 +50,69 @@ impl RunningClients {
         history_writer: &HistoryWriter,
     ) -> Self {
         let (stop, _) = watch::channel(false);
-        let mut crowd = Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
+        let mut running_clients =
+            Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
         let next = Arc::new(AtomicI64::new(1));
         let door = |n: usize| match (routed, n % 2) {
             (Some(door), 0) => vec![door],
             _ => nodes.to_vec(),
         };
         for client in 0..2u16 {
-            crowd.insert(client, door(usize::from(client)), Duration::from_millis(8), &next);
+            running_clients.insert(client, door(usize::from(client)), Duration::from_millis(8), &next);
         }
         for (index, server) in (0u16..).zip(nodes) {
-            crowd.insert(PINNED + index, vec![*server], PROBE, &next);
+            running_clients.insert(PINNED + index, vec![*server], PROBE, &next);
             let node = u8::try_from(index).unwrap_or(u8::MAX);
-            let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(reader::read(node, *server, PROBE * 2, history_writer.clone(), watch));
-            let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(bank::count(node, *server, PROBE * 5, history_writer.clone(), watch));
+            let watch = running_clients.stop.subscribe();
+            running_clients.clients.spawn(reader::read(
+                node,
+                *server,
+                PROBE * 2,
+                history_writer.clone(),
+                watch,
+            ));
+            let watch = running_clients.stop.subscribe();
+            running_clients.clients.spawn(bank::count(
+                node,
+                *server,
+                PROBE * 5,
+                history_writer.clone(),
+                watch,
+            ));
         }
         let (values, cells) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
         let mut random = Rng::with_seed(seed);
         for client in 0..3u16 {
             let servers = door(usize::from(client));
-            let (pace, watch) = (Duration::from_millis(40), crowd.stop.subscribe());
+            let (pace, watch) = (Duration::from_millis(40), running_clients.stop.subscribe());
             let pair = (history_writer.clone(), Arc::clone(&values));
-            crowd.clients.spawn(append::transact(client, servers.clone(), pace, random.fork(), pair, watch));
-            let watch = crowd.stop.subscribe();
+            running_clients.clients.spawn(append::transact(
+                client,
+                servers.clone(),
+                pace,
+                random.fork(),
+                pair,
+                watch,
+            ));
+            let watch = running_clients.stop.subscribe();
             let pair = (history_writer.clone(), Arc::clone(&cells));
-            crowd.clients.spawn(register::change(servers.clone(), pace, random.fork(), pair, watch));
-            let watch = crowd.stop.subscribe();
-            crowd.clients.spawn(bank::transfer(servers, pace, random.fork(), history_writer.clone(), watch));
+            running_clients.clients.spawn(register::change(
+                servers.clone(),
+                pace,
+                random.fork(),
+                pair,
+                watch,
+            ));
+            let watch = running_clients.stop.subscribe();
+            running_clients.clients.spawn(bank::transfer(
+                servers,
+                pace,
+                random.fork(),
+                history_writer.clone(),
+                watch,
+            ));
         }
-        crowd
+        running_clients
     }
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {

@@ -1,5 +1,5 @@
 //! The record of what clients did and which answers they got. One entry per attempt, times in
-//! microseconds since the run began. The laws judge it.
+//! microseconds since the run began. The invariants judge it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

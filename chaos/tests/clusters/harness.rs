@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use chaos::fault::{
-    Fault, FaultTarget, FaultedCluster, InjectedFault, NodeProcess, ScheduledFault, cure, strike,
+    Fault, FaultTarget, FaultedCluster, InjectedFault, NodeProcess, ScheduledFault, inject, undo,
 };
 use chaos::{Cluster, HaProgram, Spec, Workload, until};
 use dcs::Moment;
@@ -80,13 +80,13 @@ async fn a_daemon_can_be_killed_whose_thread_is_held() {
             let mut cures = Vec::new();
             for fault in [Fault::Freeze(NodeProcess::Lease), Fault::Kill(NodeProcess::Daemon)] {
                 let one = ScheduledFault { at_ms: 0, for_ms: 2_000, on: FaultTarget::Node(0), fault };
-                match strike(&field, &one).await? {
-                    InjectedFault::Hit { cure, .. } => cures.push(cure),
+                match inject(&field, &one).await? {
+                    InjectedFault::Hit { undo, .. } => cures.push(undo),
                     InjectedFault::Missed(why) => anyhow::bail!("{why}"),
                 }
             }
             for one in cures {
-                cure(&field, one).await?;
+                undo(&field, one).await?;
             }
             field.cluster.wait_healthy(LONG).await.map(drop)
         })

@@ -170,20 +170,20 @@ async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
         wait_answering(&cluster, old).await;
         let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
         workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-        let struck = Moment::now();
+        let injected = Moment::now();
         if signal == Signal::STOP {
             old.signal(signal);
         } else {
             old.kill_coordinator();
         }
         let next = successor(&cluster, old).await;
-        let took = Moment::now().since(struck);
+        let took = Moment::now().since(injected);
         assert_eq!(chaos::cluster::process::working_within(&old.data()), Vec::<i32>::new());
         workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
         println!(
             "{signal:?}: {} led after {took:?}; longest gap {:?}",
             next.name,
-            workload.outage_since(struck)
+            workload.outage_since(injected)
         );
         assert!(took < cluster.ttl() / 2, "the lease decided: {took:?}\n{}", cluster.report());
         if signal == Signal::STOP {

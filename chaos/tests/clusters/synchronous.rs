@@ -439,7 +439,8 @@ async fn a_foreign_walsender_with_a_members_name_is_terminated() {
             let line = page.lines().find(|line| line.starts_with(name))?;
             line.rsplit(' ').next()?.parse::<f64>().ok().filter(|value| *value > 0.0)
         };
-        Ok(metric("matriarch_strangers_ended_total{").and(metric("matriarch_stranger_longest_seconds{")))
+        Ok(metric("matriarch_foreign_walsenders_ended_total{")
+            .and(metric("matriarch_foreign_walsender_longest_seconds{")))
     });
     cluster.explain(told.await).unwrap();
     wait_standbys(&cluster, 1).await;

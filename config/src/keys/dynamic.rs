@@ -337,8 +337,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
     // Matriarch's own.
     both(
         "matriarch.rewind",
-        ValueType::OneOf(&["capsule", "snapshot", "never"]),
-        "capsule",
+        ValueType::OneOf(&["saved_wal", "snapshot", "never"]),
+        "saved_wal",
         "Whether pg_rewind may run; before it does, the WAL it would lose is copied aside, and a snapshot is taken where one can be. With snapshot it runs only after one was taken.",
     ),
     both(

@@ -144,7 +144,7 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
         LeaderKeyState::HeldBy(leader) => Some(leader),
         _ => None,
     };
-    let retire = Task::Retire { grounds: RemovalReason::UnfinishedBootstrap, leader };
+    let retire = Task::Retire { removal_reason: RemovalReason::UnfinishedBootstrap, leader };
     Decision::act(seen, memory, because, [Step::GiveUpInitialize, Step::Begin(retire)])
 }
 
@@ -177,7 +177,7 @@ pub fn reclone(
     seen: &Observation,
     memory: Memory,
     leader: &NodeName,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     because: Reason,
 ) -> Decision {
     let view = seen.view();
@@ -189,7 +189,7 @@ pub fn reclone(
         Some(StopIntent::Reinitialize { entry, .. }) => entry.clone(),
         _ => None,
     };
-    let task = Task::Reclone { grounds, leader: leader.clone(), from, plain, entry };
+    let task = Task::Reclone { removal_reason, leader: leader.clone(), from, plain, entry };
     Decision::act(seen, memory, because, [Step::Begin(task)])
 }
 

@@ -29,7 +29,7 @@ pub struct Evidence {
     pub copy: Option<VerifiedCopy>,
     /// The cluster-wide lock for work on data directories (proof 4). `None` if the store was not
     /// asked.
-    pub turn: Option<ClusterLockState>,
+    pub cluster_lock: Option<ClusterLockState>,
     /// WAL that may exist only here (proof 5). `None` if this is unknown.
     pub content: Option<WalEvidence>,
     /// Free space for the replacement (proof 6). `None` if this is unknown.
@@ -157,7 +157,7 @@ pub struct LeaderAnswer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovalSettings {
     /// The reason to move it.
-    pub grounds: RemovalReason,
+    pub removal_reason: RemovalReason,
     /// Value of `remove_data_directory_on_rewind_failure`.
     pub after_failed_rewind: bool,
     /// Value of `remove_data_directory_on_diverged_timelines`.
@@ -275,13 +275,16 @@ pub fn has_confirmed_leader(
 }
 
 /// Proof 4, for the cluster: this node holds the cluster-wide lock.
-pub fn holds_cluster_lock(turn: Option<&ClusterLockState>, now: Moment) -> Result<(), RemovalRefusal> {
-    let Some(turn) = turn else { return Err(RemovalRefusal::NoTurn) };
-    if !turn.is_ours {
-        return Err(RemovalRefusal::TurnOfAnother(turn.holder.clone()));
+pub fn holds_cluster_lock(
+    cluster_lock: Option<&ClusterLockState>,
+    now: Moment,
+) -> Result<(), RemovalRefusal> {
+    let Some(cluster_lock) = cluster_lock else { return Err(RemovalRefusal::NoLock) };
+    if !cluster_lock.is_ours {
+        return Err(RemovalRefusal::LockOfAnother(cluster_lock.holder.clone()));
     }
-    if now >= turn.until {
-        return Err(RemovalRefusal::TurnIsOver);
+    if now >= cluster_lock.until {
+        return Err(RemovalRefusal::LockExpired);
     }
     Ok(())
 }

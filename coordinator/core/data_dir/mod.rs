@@ -34,7 +34,7 @@ pub fn judge(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     right_directory(evidence)?;
     is_unused(evidence)?;
     permitted(evidence)?;
-    if evidence.permission.grounds == RemovalReason::UnfinishedBootstrap {
+    if evidence.permission.removal_reason == RemovalReason::UnfinishedBootstrap {
         // An unfinished bootstrap has served no clients, so it holds no acknowledged commits. If
         // the cluster never existed, it has no leader.
         never_served(evidence)?;
@@ -44,18 +44,18 @@ pub fn judge(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         has_other_leader(evidence)?;
         return copy_belongs(evidence);
     }
-    if evidence.permission.grounds == RemovalReason::PointInTime {
+    if evidence.permission.removal_reason == RemovalReason::PointInTime {
         // The directory stays whole in the quarantine. What replaces it becomes the history of the
         // cluster, so only its leader may do this.
         leads_itself(evidence)?;
         free_space::fits(evidence)?;
-        return holds_cluster_lock(evidence.turn.as_ref(), evidence.now);
+        return holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now);
     }
     has_other_leader(evidence)?;
     copy_belongs(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
     free_space::fits(evidence)?;
-    holds_cluster_lock(evidence.turn.as_ref(), evidence.now)
+    holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Checks if a repair may overwrite WAL that only this directory has, after a copy was made.
@@ -63,7 +63,7 @@ pub fn judge(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 pub fn judge_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     has_other_leader(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
-    holds_cluster_lock(evidence.turn.as_ref(), evidence.now)
+    holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Proof 1: it is the configured directory, it belongs to Postgres, and it was not exchanged since
@@ -87,7 +87,7 @@ fn right_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         return Err(RemovalRefusal::UnknownFiles(name.clone()));
     }
     // Any file may be missing after an interrupted bootstrap.
-    let half_made = evidence.permission.grounds == RemovalReason::UnfinishedBootstrap;
+    let half_made = evidence.permission.removal_reason == RemovalReason::UnfinishedBootstrap;
     if !half_made && !directory.has_version {
         return Err(RemovalRefusal::NotPostgres);
     }
@@ -174,11 +174,11 @@ fn permitted(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         return Err(RemovalRefusal::Protected);
     }
     // A request that names this node is valid in pause too (as in Patroni).
-    if permission.paused && permission.grounds != RemovalReason::Reinitialize {
+    if permission.paused && permission.removal_reason != RemovalReason::Reinitialize {
         return Err(RemovalRefusal::Paused);
     }
     let me = evidence.leadership.as_ref().map(|found| &found.me);
-    match permission.grounds {
+    match permission.removal_reason {
         RemovalReason::UnfinishedBootstrap if !permission.our_marker => Err(RemovalRefusal::NoMarker),
         RemovalReason::FailedRewind if !(permission.after_failed_rewind || permission.when_diverged) => {
             Err(RemovalRefusal::Setting("remove_data_directory_on_rewind_failure"))

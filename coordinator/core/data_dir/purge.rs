@@ -37,7 +37,7 @@ pub struct PurgeEvidence {
     /// Value of `matriarch.max_backup_age`.
     pub max_backup_age: Duration,
     /// The cluster-wide lock for work on data directories.
-    pub turn: Option<ClusterLockState>,
+    pub cluster_lock: Option<ClusterLockState>,
     /// True if deletion protection is on for this node.
     pub protected: bool,
     /// True if the cluster is paused. Then no entry is deleted because of its age.
@@ -114,7 +114,7 @@ impl From<RemovalRefusal> for PurgeObstacle {
 /// Checks if the entry may be deleted now. Returns the first missing proof.
 pub fn judge_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
     let fork = prove(purge)?;
-    holds_cluster_lock(purge.turn.as_ref(), purge.now)?;
+    holds_cluster_lock(purge.cluster_lock.as_ref(), purge.now)?;
     match (fork, purge.leave) {
         (_, PurgeAuthorization::TwoPeople) | (None, PurgeAuthorization::OnePerson) => Ok(()),
         (None, PurgeAuthorization::Age { .. }) if purge.paused => Err(RemovalRefusal::Paused.into()),
@@ -229,7 +229,7 @@ impl PurgeObstacle {
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Proof(
-                RemovalRefusal::TurnOfAnother(_) | RemovalRefusal::TurnIsOver | RemovalRefusal::NoTurn,
+                RemovalRefusal::LockOfAnother(_) | RemovalRefusal::LockExpired | RemovalRefusal::NoLock,
             ) => "ask again when that one is done",
             Self::Proof(RemovalRefusal::LeaderChanged | RemovalRefusal::Stale(_)) => "ask again",
             Self::Proof(RemovalRefusal::HistoryUnknown) => {

@@ -53,11 +53,11 @@ pub enum RemovalRefusal {
     /// Proof 4: the copy is on a timeline that the leader never had.
     CopyOfAnotherHistory(Timeline),
     /// Proof 4: the store did not grant the cluster-wide lock.
-    NoTurn,
+    NoLock,
     /// Proof 4: another member holds the cluster-wide lock.
-    TurnOfAnother(String),
+    LockOfAnother(String),
     /// Proof 4: the cluster-wide lock may have expired.
-    TurnIsOver,
+    LockExpired,
     /// Proof 4: too few verified copies would remain.
     TooFewCopies {
         /// Copies that would remain.
@@ -116,7 +116,7 @@ impl RemovalRefusal {
             Self::LeaderUnknown | Self::IamLeader | Self::LeaderSilent(_) | Self::LeaderReadOnly(_) => 3,
             Self::OtherCluster(_) | Self::LeaderChanged => 3,
             Self::CopyElsewhere | Self::ForeignCopy | Self::CopyOfAnotherHistory(_) => 4,
-            Self::NoTurn | Self::TurnOfAnother(_) | Self::TurnIsOver | Self::TooFewCopies { .. } => 4,
+            Self::NoLock | Self::LockOfAnother(_) | Self::LockExpired | Self::TooFewCopies { .. } => 4,
             Self::HistoryUnknown | Self::AtRisk { .. } => 5,
             Self::RoomUnknown | Self::NoRoom { .. } => 6,
             Self::StoreSilent | Self::KnownToTheStore => 3,
@@ -159,9 +159,9 @@ impl RemovalRefusal {
                 "check from which server this node clones: the source belongs to another cluster"
             }
             Self::CopyOfAnotherHistory(_) => "it is cloned again, from the present leader",
-            Self::NoTurn => "wait until the store answers",
-            Self::TurnOfAnother(_) => "it is tried again when that one is done",
-            Self::TurnIsOver => "it is tried again with a new cluster-wide lock",
+            Self::NoLock => "wait until the store answers",
+            Self::LockOfAnother(_) => "it is tried again when that one is done",
+            Self::LockExpired => "it is tried again with a new cluster-wide lock",
             Self::TooFewCopies { .. } => "bring more replicas up, or lower matriarch.min_copies",
             Self::HistoryUnknown => {
                 "it is tried again; if that goes on, check that the leader answers and that pg_wal here is readable"
@@ -228,13 +228,13 @@ impl RemovalRefusal {
             Self::LeaderReadOnly(leader) => write!(f, "the leader {leader} does not take writes"),
             Self::OtherCluster(leader) => write!(f, "the leader {leader} has another system identifier"),
             Self::LeaderChanged => f.write_str("the leader changed meanwhile"),
-            Self::NoTurn => {
+            Self::NoLock => {
                 f.write_str("the store did not confirm that this node holds the cluster-wide lock")
             }
-            Self::TurnOfAnother(holder) => {
+            Self::LockOfAnother(holder) => {
                 write!(f, "one data directory at a time, and the lock is held by {holder}")
             }
-            Self::TurnIsOver => f.write_str("this node's cluster-wide lock has expired"),
+            Self::LockExpired => f.write_str("this node's cluster-wide lock has expired"),
             Self::TooFewCopies { left, wanted } => {
                 write!(f, "only {left} verified copies would remain, matriarch.min_copies is {wanted}")
             }

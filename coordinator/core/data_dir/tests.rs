@@ -49,12 +49,16 @@ fn in_order() -> Evidence {
             leaders: vec![Timeline(1), Timeline(3), Timeline(4)],
             is_near: true,
         }),
-        turn: Some(ClusterLockState { holder: "n1: a test".into(), is_ours: true, until: seconds(110) }),
+        cluster_lock: Some(ClusterLockState {
+            holder: "n1: a test".into(),
+            is_ours: true,
+            until: seconds(110),
+        }),
         content: Some(standby()),
         room: Some(SpaceEvidence { at: seconds(100), free: 300, needed: 200, reserve: 100 }),
         registered: None,
         permission: RemovalSettings {
-            grounds: RemovalReason::Reinitialize,
+            removal_reason: RemovalReason::Reinitialize,
             after_failed_rewind: false,
             when_diverged: false,
             named: Some(name("n1")),
@@ -118,7 +122,7 @@ fn the_directory_may_move_if_all_checks_pass() {
 /// If one proof is missing, the directory stays.
 #[test]
 fn the_directory_stays_if_one_check_fails() {
-    let automatic = |grounds| with(move |e| e.permission.grounds = grounds);
+    let automatic = |removal_reason| with(move |e| e.permission.removal_reason = removal_reason);
     let cases = [
         (with(|e| e.directory.kind = PathKind::Relative), RemovalRefusal::RelativePath),
         (with(|e| e.directory.kind = PathKind::Link), RemovalRefusal::Link),
@@ -190,14 +194,15 @@ fn holding(content: WalEvidence) -> Evidence {
 /// The same for the proofs about the cluster, acknowledged commits and free space.
 #[test]
 fn the_directory_stays_without_lock_commit_guarantee_or_space() {
-    let turn = |change: fn(&mut ClusterLockState)| with(|e| change(e.turn.as_mut().expect("there")));
+    let cluster_lock =
+        |change: fn(&mut ClusterLockState)| with(|e| change(e.cluster_lock.as_mut().expect("there")));
     let room = |change: fn(&mut SpaceEvidence)| with(|e| change(e.room.as_mut().expect("there")));
     let leaders = |change: fn(&mut LeaderTimelines)| content(|c| change(c.leaders.as_mut().expect("there")));
     let other = ClusterLockState { holder: "n3: rewind".into(), is_ours: false, until: seconds(110) };
     let cases = [
-        (with(|e| e.turn = None), RemovalRefusal::NoTurn),
-        (with(|e| e.turn = Some(other)), RemovalRefusal::TurnOfAnother("n3: rewind".into())),
-        (turn(|t| t.until = seconds(100)), RemovalRefusal::TurnIsOver),
+        (with(|e| e.cluster_lock = None), RemovalRefusal::NoLock),
+        (with(|e| e.cluster_lock = Some(other)), RemovalRefusal::LockOfAnother("n3: rewind".into())),
+        (cluster_lock(|t| t.until = seconds(100)), RemovalRefusal::LockExpired),
         (with(|e| e.content = None), RemovalRefusal::HistoryUnknown),
         (content(|c| c.at = seconds(60)), RemovalRefusal::Stale("the check of its content")),
         (content(|c| c.leaders = None), RemovalRefusal::HistoryUnknown),
@@ -286,12 +291,12 @@ fn an_agreed_loss_counts_for_a_reinitialisation_by_name_alone() {
     assert_eq!(judge(&agreed), Ok(()));
     let risk = Err(RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) });
     (agreed.permission.after_failed_rewind, agreed.permission.when_diverged) = (true, true);
-    for grounds in [RemovalReason::FailedRewind, RemovalReason::Diverged] {
-        agreed.permission.grounds = grounds;
-        assert_eq!(judge(&agreed), risk, "{grounds:?}");
-        assert_eq!(judge_repair(&agreed), risk, "{grounds:?}");
+    for removal_reason in [RemovalReason::FailedRewind, RemovalReason::Diverged] {
+        agreed.permission.removal_reason = removal_reason;
+        assert_eq!(judge(&agreed), risk, "{removal_reason:?}");
+        assert_eq!(judge_repair(&agreed), risk, "{removal_reason:?}");
     }
-    agreed.permission.grounds = RemovalReason::Reinitialize;
+    agreed.permission.removal_reason = RemovalReason::Reinitialize;
     agreed.permission.named = Some(name("n3"));
     assert_eq!(judge(&agreed), Err(RemovalRefusal::NotNamed));
 }
@@ -302,7 +307,7 @@ fn a_rewind_needs_the_same_checks_for_overwritten_data() {
     assert_eq!(judge_repair(&holding(former(Some(501)))), Ok(()));
     let lost = WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) };
     assert!(matches!(judge_repair(&holding(lost)), Err(RemovalRefusal::AtRisk { .. })));
-    assert_eq!(judge_repair(&with(|e| e.turn = None)), Err(RemovalRefusal::NoTurn));
+    assert_eq!(judge_repair(&with(|e| e.cluster_lock = None)), Err(RemovalRefusal::NoLock));
     assert_eq!(judge_repair(&with(|e| e.leadership = None)), Err(RemovalRefusal::LeaderUnknown));
 }
 
@@ -312,15 +317,15 @@ fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
     let mut evidence = in_order();
     (evidence.leadership, evidence.copy) = (None, None);
     assert_eq!(judge(&evidence), Err(RemovalRefusal::NotNamed));
-    evidence.permission.grounds = RemovalReason::Diverged;
+    evidence.permission.removal_reason = RemovalReason::Diverged;
     evidence.permission.when_diverged = true;
     assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderUnknown));
-    evidence.permission.grounds = RemovalReason::UnfinishedBootstrap;
+    evidence.permission.removal_reason = RemovalReason::UnfinishedBootstrap;
     assert_eq!(judge(&evidence), Err(RemovalRefusal::NoMarker));
     evidence.permission.our_marker = true;
     evidence.directory.has_version = false;
     evidence.directory.system_id = None;
-    (evidence.turn, evidence.content, evidence.room) = (None, None, None);
+    (evidence.cluster_lock, evidence.content, evidence.room) = (None, None, None);
     assert_eq!(judge(&evidence), Err(RemovalRefusal::StoreSilent));
     let knows = |initialize| Some(RegisteredCluster { at: seconds(99), initialize });
     evidence.registered = knows(Initialize::Invalid);
@@ -350,7 +355,7 @@ fn pause_stops_automatic_removals_only() {
     let mut evidence = in_order();
     evidence.permission.paused = true;
     assert_eq!(judge(&evidence), Ok(()));
-    evidence.permission.grounds = RemovalReason::FailedRewind;
+    evidence.permission.removal_reason = RemovalReason::FailedRewind;
     evidence.permission.after_failed_rewind = true;
     assert_eq!(judge(&evidence), Err(RemovalRefusal::Paused));
     evidence.permission.paused = false;
@@ -362,11 +367,11 @@ fn pause_stops_automatic_removals_only() {
 #[test]
 fn only_the_leader_restores_the_cluster() {
     let mut evidence = in_order();
-    evidence.permission.grounds = RemovalReason::PointInTime;
+    evidence.permission.removal_reason = RemovalReason::PointInTime;
     (evidence.copy, evidence.content) = (None, None);
     assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderChanged));
     evidence.leadership.as_mut().expect("a leader").leader = name("n1");
     assert_eq!(judge(&evidence), Ok(()));
-    evidence.turn = None;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoTurn));
+    evidence.cluster_lock = None;
+    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoLock));
 }

@@ -8,7 +8,7 @@ use dcs::{Epoch, Lsn, Timeline};
 use crate::data_dir::evidence::{CommitGuarantee, Evidence, WalEvidence, fresh};
 use crate::data_dir::refusal::RemovalRefusal;
 use crate::observation::LeaderHistory;
-use crate::replica::history::{HistoryComparison, lineage};
+use crate::replica::history::{HistoryComparison, compare_histories};
 use crate::task::RemovalReason;
 
 /// WAL that only this directory has.
@@ -40,7 +40,7 @@ impl WalEvidence {
         };
         // If the end is unknown, assume the worst.
         let end = self.end.unwrap_or(Lsn(u64::MAX));
-        let parted = lineage(self.timeline, end, self.was_primary, &self.switches, &history);
+        let parted = compare_histories(self.timeline, end, self.was_primary, &self.switches, &history);
         let left = leaders.switches.iter().find(|(passed, _)| *passed == self.timeline);
         Some(match parted {
             // WAL that ends before the position where the leader left is part of the leader's
@@ -65,7 +65,7 @@ impl WalEvidence {
 /// True if two people agreed to lose the WAL. This counts only for the reinitialization that they
 /// saw, not for a rewind or an automatic clone.
 fn loss_is_agreed(evidence: &Evidence) -> bool {
-    evidence.permission.loss_agreed && evidence.permission.grounds == RemovalReason::Reinitialize
+    evidence.permission.loss_agreed && evidence.permission.removal_reason == RemovalReason::Reinitialize
 }
 
 /// Checks that no acknowledged commit is lost, or that two people agreed to the loss.

@@ -284,7 +284,7 @@ pub enum Reason {
     /// This node has no data and needs a copy.
     NeedClone(NodeName),
     /// The timeline history of the leader must be read first.
-    ReadLineage(NodeName),
+    ReadLeaderHistory(NodeName),
     /// The leader has not written a checkpoint on its new timeline yet.
     WaitForSettled(NodeName),
     /// The history of this node differs from that of the leader.

@@ -154,7 +154,7 @@ impl fmt::Display for Reason {
             Self::StepDown(leader) => write!(f, "demoting: {leader} holds the lease and I take writes"),
             Self::LeaseLost => f.write_str("demoting: the lease is not mine any more"),
             Self::NeedClone(leader) => write!(f, "no data here: cloning, {leader} leads"),
-            Self::ReadLineage(leader) => write!(f, "comparing histories with the leader ({leader})"),
+            Self::ReadLeaderHistory(leader) => write!(f, "comparing histories with the leader ({leader})"),
             Self::WaitForSettled(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
             Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history left the leader's at {fork} of timeline {timeline}"),
             Self::RestoredCopy(leader) => write!(f, "there is a backup_label, so this is a copy that has not recovered yet: starting it as a standby, following the leader ({leader})"),

@@ -21,7 +21,7 @@ pub enum HistoryComparison {
 /// to the position where the leader left that timeline, or if both are on the same timeline. A
 /// former primary agrees only if its shutdown checkpoint is exactly at that position (F103).
 #[must_use]
-pub fn lineage(
+pub fn compare_histories(
     timeline: Timeline,
     end: Lsn,
     was_primary: bool,
@@ -124,16 +124,16 @@ mod tests {
     #[test]
     fn a_standby_within_the_leaders_history_agrees() {
         let leader = leader(2, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(1), Lsn(500), false, &[], &leader), HistoryComparison::Agrees);
-        assert_eq!(lineage(Timeline(1), Lsn(400), false, &[], &leader), HistoryComparison::Agrees);
-        assert_eq!(lineage(Timeline(2), Lsn(900), false, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(compare_histories(Timeline(1), Lsn(500), false, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(compare_histories(Timeline(1), Lsn(400), false, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(compare_histories(Timeline(2), Lsn(900), false, &[], &leader), HistoryComparison::Agrees);
     }
 
     #[test]
     fn a_standby_past_the_switch_diverged() {
         let leader = leader(2, &[(1, 500)]);
         assert_eq!(
-            lineage(Timeline(1), Lsn(501), false, &[], &leader),
+            compare_histories(Timeline(1), Lsn(501), false, &[], &leader),
             HistoryComparison::Diverged { fork: Lsn(500) }
         );
     }
@@ -143,13 +143,13 @@ mod tests {
     #[test]
     fn a_former_primary_agrees_only_at_the_switch_itself() {
         let leader = leader(2, &[(1, 500)]);
-        assert_eq!(lineage(Timeline(1), Lsn(500), true, &[], &leader), HistoryComparison::Agrees);
+        assert_eq!(compare_histories(Timeline(1), Lsn(500), true, &[], &leader), HistoryComparison::Agrees);
         assert_eq!(
-            lineage(Timeline(1), Lsn(499), true, &[], &leader),
+            compare_histories(Timeline(1), Lsn(499), true, &[], &leader),
             HistoryComparison::Diverged { fork: Lsn(499) }
         );
         assert_eq!(
-            lineage(Timeline(1), Lsn(600), true, &[], &leader),
+            compare_histories(Timeline(1), Lsn(600), true, &[], &leader),
             HistoryComparison::Diverged { fork: Lsn(500) }
         );
     }
@@ -160,11 +160,14 @@ mod tests {
         let leader = leader(2, &[(1, 500)]);
         let own = [(Timeline(1), Lsn(480))];
         assert_eq!(
-            lineage(Timeline(2), Lsn(600), false, &own, &leader),
+            compare_histories(Timeline(2), Lsn(600), false, &own, &leader),
             HistoryComparison::Diverged { fork: Lsn(480) }
         );
         let same = [(Timeline(1), Lsn(500))];
-        assert_eq!(lineage(Timeline(2), Lsn(600), false, &same, &leader), HistoryComparison::Agrees);
+        assert_eq!(
+            compare_histories(Timeline(2), Lsn(600), false, &same, &leader),
+            HistoryComparison::Agrees
+        );
     }
 
     // F103: both servers created timeline 2; only the switch positions differ.
@@ -172,11 +175,11 @@ mod tests {
     fn a_timeline_the_leader_never_had_diverged() {
         let leader = leader(3, &[(1, 500)]);
         assert_eq!(
-            lineage(Timeline(2), Lsn(700), false, &[], &leader),
+            compare_histories(Timeline(2), Lsn(700), false, &[], &leader),
             HistoryComparison::Diverged { fork: Lsn(500) }
         );
         assert_eq!(
-            lineage(Timeline(4), Lsn(700), false, &[], &leader),
+            compare_histories(Timeline(4), Lsn(700), false, &[], &leader),
             HistoryComparison::Diverged { fork: Lsn(500) }
         );
     }

@@ -234,7 +234,7 @@ fn look_again(
     }
     memory.replica.not_streaming_since = Some(seen.now);
     memory.replica.same_history = None;
-    Some(Step::ReadLineage(name.clone()))
+    Some(Step::ReadLeaderHistory(name.clone()))
 }
 
 /// Compares this standby's history with the leader's, once per epoch, when the leader takes writes.
@@ -251,7 +251,8 @@ fn compare(
         return None;
     }
     let Some(history) = history::history_of(seen, view, name) else {
-        let mut decision = rejoin::read_lineage(seen, memory.clone(), name, Reason::Following(name.clone()));
+        let mut decision =
+            rejoin::read_leader_history(seen, memory.clone(), name, Reason::Following(name.clone()));
         if decision.steps.is_empty() {
             // The leader's history is not available yet. Keep the slots that other members need.
             decision.steps = slots::keep(seen, &mut decision.memory).into_iter().collect();
@@ -259,7 +260,8 @@ fn compare(
         return Some(decision);
     };
     let replayed = running.standby.as_ref().map_or(running.position, |standby| standby.replayed);
-    match history::lineage(running.timeline, replayed, false, &seen.storage.timelines.own, history) {
+    match history::compare_histories(running.timeline, replayed, false, &seen.storage.timelines.own, history)
+    {
         HistoryComparison::Agrees => {
             memory.replica.same_history = key;
             None

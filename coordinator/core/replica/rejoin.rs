@@ -13,7 +13,9 @@ use crate::memory::Memory;
 use crate::observation::{LeaderHistory, Observation};
 use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
-use crate::replica::history::{HistoryComparison, history_of, leader_serves, leader_takes_writes, lineage};
+use crate::replica::history::{
+    HistoryComparison, compare_histories, history_of, leader_serves, leader_takes_writes,
+};
 use crate::replica::upstream;
 use crate::step::Step;
 use crate::task::{RemovalReason, Task};
@@ -26,7 +28,12 @@ const READ_LATER: Duration = Duration::from_secs(2);
 
 /// Reads the leader's history. Repeats it after a pause, because a read can fail or the leader may
 /// not have a checkpoint yet.
-pub fn read_lineage(seen: &Observation, mut memory: Memory, leader: &NodeName, because: Reason) -> Decision {
+pub fn read_leader_history(
+    seen: &Observation,
+    mut memory: Memory,
+    leader: &NodeName,
+    because: Reason,
+) -> Decision {
     let revision = seen.view().revision;
     let pause = match memory.replica.history_read {
         Some((_, read)) if read == revision => READ_LATER,
@@ -37,7 +44,8 @@ pub fn read_lineage(seen: &Observation, mut memory: Memory, leader: &NodeName, b
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     memory.replica.history_read = Some((seen.now, revision));
-    Decision::act(seen, memory, because, [Step::ReadLineage(leader.clone())]).wake_by(seen.now + READ_LATER)
+    Decision::act(seen, memory, because, [Step::ReadLeaderHistory(leader.clone())])
+        .wake_by(seen.now + READ_LATER)
 }
 
 /// Compares the history of a stopped server, repairs it if needed, and starts it as a standby.
@@ -76,7 +84,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         history.settled || !checkpointed(&view, leader) || !leader_takes_writes(&view, leader)
     };
     let Some(history) = known.filter(enough) else {
-        return read_lineage(seen, memory, leader, Reason::ReadLineage(leader.clone()));
+        return read_leader_history(seen, memory, leader, Reason::ReadLeaderHistory(leader.clone()));
     };
     if let Some((.., fork)) = verdict {
         return diverged(seen, memory, leader, control, history, fork);
@@ -95,9 +103,11 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let found = match control.end {
         // After a clean stop, the shutdown checkpoint must be where the leader left this timeline.
         // After a crash, the WAL only must not go past that position.
-        Some(end) => Some(lineage(reached, end, clean || twin, &seen.storage.timelines.own, history)),
+        Some(end) => {
+            Some(compare_histories(reached, end, clean || twin, &seen.storage.timelines.own, history))
+        }
         None if clean || twin || alone => {
-            Some(lineage(reached, control.checkpoint, true, &seen.storage.timelines.own, history))
+            Some(compare_histories(reached, control.checkpoint, true, &seen.storage.timelines.own, history))
         }
         None => None,
     };
@@ -134,7 +144,7 @@ fn doubt(
 ) -> Decision {
     let (timeline, least) = control.minimum_recovery.unwrap_or((control.timeline, control.checkpoint));
     let own = if timeline == control.timeline { seen.storage.timelines.own.as_slice() } else { &[] };
-    match lineage(timeline, least, false, own, history) {
+    match compare_histories(timeline, least, false, own, history) {
         // `pg_rewind` needs a server that was stopped cleanly.
         HistoryComparison::Diverged { .. }
             if control.state == ControlState::InArchiveRecovery && can_rewind(seen, control) =>
@@ -186,7 +196,7 @@ fn diverged(
 ) -> Decision {
     let because = Reason::Diverged { fork, timeline: control.reached() };
     if !history.settled {
-        return read_lineage(seen, memory, leader, Reason::WaitForSettled(leader.clone()));
+        return read_leader_history(seen, memory, leader, Reason::WaitForSettled(leader.clone()));
     }
     // `pg_rewind` compares timeline numbers. If they are equal, it changes nothing and reports
     // success.

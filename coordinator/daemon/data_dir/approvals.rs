@@ -62,9 +62,9 @@ pub fn clocks() -> Option<Clocks> {
 }
 
 /// Locks the file, because several tasks may read and write it.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_file() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn path(paths: &Paths) -> PathBuf {
@@ -73,7 +73,7 @@ fn path(paths: &Paths) -> PathBuf {
 
 /// Returns all stored requests, oldest first.
 pub fn read(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
-    let _turn = turn();
+    let _locked = lock_file();
     load(paths)
 }
 
@@ -143,7 +143,7 @@ pub fn ask(
         Ok(()) | Err(ApprovalDenial::Missing) => {}
         Err(denial) => return Err(ApprovalError::Denied(denial)),
     }
-    let _turn = turn();
+    let _locked = lock_file();
     let mut kept = load(paths)?;
     kept.push(StoredApproval { request: request.clone(), agreed: None });
     store(paths, kept)?;
@@ -152,7 +152,7 @@ pub fn ask(
 
 /// Approves a request. It is saved as used before this returns, so it cannot be used twice.
 pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
-    let _turn = turn();
+    let _locked = lock_file();
     let mut kept = load(paths)?;
     let Some(found) = kept.iter_mut().find(|kept| kept.request.ticket == given.ticket) else {
         return Err(ApprovalError::Denied(ApprovalDenial::Forged));

@@ -39,7 +39,7 @@ impl LockAttempt {
         loop {
             // Open a new session for each attempt, because the old one may have expired.
             let session = dcs.open_session(ttl).await.context(asking)?;
-            let Some(holder) = dcs.take_turn(&session, &text).await.context(asking)? else {
+            let Some(holder) = dcs.take_cluster_lock(&session, &text).await.context(asking)? else {
                 return Ok(Self { holder: text, session: Some(session) });
             };
             // If closing fails, the session expires.
@@ -87,7 +87,7 @@ impl LockAttempt {
             pace.tick().await;
             if let Err(error) = dcs.renew_session(session).await {
                 // The last step of the work checks the remaining time itself.
-                tracing::debug!(%error, "the turn was not renewed");
+                tracing::debug!(%error, "the cluster-wide lock was not renewed");
             }
         }
     }

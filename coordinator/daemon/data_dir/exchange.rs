@@ -72,7 +72,7 @@ pub fn cannot_be_exchanged(paths: &Paths, options: &ToolArguments) -> io::Result
 pub fn prepare(
     paths: &Paths,
     quarantine: &Path,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     why: &str,
 ) -> Result<PendingCopy, DataDirError> {
     {
@@ -81,7 +81,7 @@ pub fn prepare(
         super::complete_interrupted(quarantine, paths)?;
     }
     let now = jiff::Timestamp::now();
-    let label = format!("{}-{grounds:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
+    let label = format!("{}-{removal_reason:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let (entry, path) = (quarantine.join(&label), quarantine.join(INCOMING).join(&label));
     for directory in [quarantine, &quarantine.join(INCOMING), &path, &entry] {
         make_private(directory)?;

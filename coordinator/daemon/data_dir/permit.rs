@@ -104,7 +104,7 @@ pub struct RemovalRequest {
     /// The verified copy that replaces the data directory, if there is one.
     pub copy: Option<VerifiedCopy>,
     /// The cluster-wide lock: one member at a time moves or deletes a data directory.
-    pub turn: Option<LockAttempt>,
+    pub cluster_lock: Option<LockAttempt>,
     /// What the directory contains, and the timeline history of the leader.
     pub content: Option<WalEvidence>,
     /// Disk space for the new copy, and space that must stay free. `None` if unknown.
@@ -161,7 +161,7 @@ pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result
     evidence.usage =
         DataDirUsage { nobody_seen: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
     // The cluster-wide lock is only taken for the removal itself.
-    evidence.turn = Some(judgement::ClusterLockState {
+    evidence.cluster_lock = Some(judgement::ClusterLockState {
         holder: String::new(),
         is_ours: true,
         until: evidence.now + LIFETIME,
@@ -229,7 +229,7 @@ fn gather(paths: &Paths, request: &RemovalRequest, nobody_seen: Option<Moment>, 
         usage: DataDirUsage { nobody_seen, pid_file_alive, locked_by_us: locked },
         leadership: request.leadership.clone(),
         copy: request.copy.clone(),
-        turn: request.turn.as_ref().map(LockAttempt::evidence),
+        cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),
         content: request.content.clone(),
         room,
         registered: request.registered,

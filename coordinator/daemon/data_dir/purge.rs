@@ -45,7 +45,7 @@ pub struct PurgeRequest {
     /// The setting `matriarch.max_backup_age`.
     pub max_backup_age: Duration,
     /// The cluster-wide lock: one member at a time moves or deletes a data directory.
-    pub turn: Option<LockAttempt>,
+    pub cluster_lock: Option<LockAttempt>,
     /// True if deletion protection is on.
     pub protected: bool,
     /// True if the cluster is paused.
@@ -239,7 +239,7 @@ fn gather(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
         backup: permit::evidence(paths),
         min_copies: request.min_copies,
         max_backup_age: request.max_backup_age,
-        turn: request.turn.as_ref().map(LockAttempt::evidence),
+        cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),
         protected: request.protected,
         paused: request.paused,
         leave,
@@ -303,7 +303,7 @@ mod tests {
     use dcs::{Lsn, SystemId, Timeline};
 
     use super::*;
-    use crate::data_dir::tests::{directory, request as retirement, stopped, turn};
+    use crate::data_dir::tests::{cluster_lock, directory, request as retirement, stopped};
     use crate::data_dir::{list, removal_permit as to_retire, retire};
     use crate::postgres::paths::outside_links;
 
@@ -343,7 +343,7 @@ mod tests {
             members: vec![member("n1"), member("n2")],
             min_copies: 2,
             max_backup_age: Duration::ZERO,
-            turn: Some(turn(true)),
+            cluster_lock: Some(cluster_lock(true)),
             protected: false,
             paused: false,
             leave: PurgeAuthorization::OnePerson,
@@ -383,8 +383,8 @@ mod tests {
         );
         let few = RemovalRefusal::TooFewCopies { left: 1, wanted: 2 }.into();
         assert_eq!(refused(PurgeRequest { members: vec![member("n2")], ..asked() }), few);
-        let others = PurgeRequest { turn: Some(turn(false)), ..asked() };
-        assert_eq!(refused(others), RemovalRefusal::TurnOfAnother("n3: rewind".into()).into());
+        let others = PurgeRequest { cluster_lock: Some(cluster_lock(false)), ..asked() };
+        assert_eq!(refused(others), RemovalRefusal::LockOfAnother("n3: rewind".into()).into());
         assert_eq!(refused(PurgeRequest { protected: true, ..asked() }), RemovalRefusal::Protected.into());
         let young = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::from_secs(60) };
         assert_eq!(

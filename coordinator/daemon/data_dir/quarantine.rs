@@ -107,8 +107,11 @@ pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError
     let data_dir = &removal_permit.paths.data_dir;
     let quarantine = &removal_permit.request.quarantine;
     let now = jiff::Timestamp::now();
-    let label =
-        format!("{}-{:?}", now.strftime("%Y%m%dT%H%M%S%.3fZ"), removal_permit.request.permission.grounds);
+    let label = format!(
+        "{}-{:?}",
+        now.strftime("%Y%m%dT%H%M%S%.3fZ"),
+        removal_permit.request.permission.removal_reason
+    );
     let label = label.to_lowercase();
     let entry = quarantine.join(&label);
     let moves = planned_aside(data_dir, &entry)?;

@@ -58,7 +58,7 @@ pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Resul
     removal_permit.still_holds()?;
     let (data, now) = (purge::data(entry), jiff::Timestamp::now());
     let (place, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
-    let goes_back = removal_permit.evidence.permission.grounds == RemovalReason::PointInTime;
+    let goes_back = removal_permit.evidence.permission.removal_reason == RemovalReason::PointInTime;
     let suffix = if goes_back { BEFORE_RESTORE } else { "-restored" };
     let aside = quarantine.join(format!("{}{suffix}", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase());
     let mut ticket = Ticket {

@@ -63,13 +63,13 @@ pub(crate) fn request(paths: &Paths) -> RemovalRequest {
             answer: Some(LeaderAnswer { at: now, system_id: SystemId(7), leads: true }),
         }),
         copy: None,
-        turn: Some(turn(true)),
+        cluster_lock: Some(cluster_lock(true)),
         content: Some(content()),
         space: Some(RequiredSpace { needed: 0, reserve: 0 }),
         registered: None,
         known_names: Vec::new(),
         permission: RemovalSettings {
-            grounds: RemovalReason::Reinitialize,
+            removal_reason: RemovalReason::Reinitialize,
             after_failed_rewind: false,
             when_diverged: false,
             named: Some(name("n1")),
@@ -84,25 +84,26 @@ pub(crate) fn request(paths: &Paths) -> RemovalRequest {
 
 /// Takes the cluster lock in its own store, for us or another member. Runs on its own thread,
 /// because the caller may already be in a runtime.
-pub(crate) fn turn(ours: bool) -> LockAttempt {
+pub(crate) fn cluster_lock(ours: bool) -> LockAttempt {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(take_turn(ours))
+        runtime.block_on(take_cluster_lock(ours))
     })
     .join()
     .unwrap()
 }
 
-async fn take_turn(ours: bool) -> LockAttempt {
+async fn take_cluster_lock(ours: bool) -> LockAttempt {
     let patience = std::time::Duration::from_secs(1);
     let dcs = Dcs::in_memory(MemoryStore::new(), ClusterKeys::new("service", "demo"), patience);
     if !ours {
         let session = dcs.open_session(patience * 60).await.unwrap();
-        assert_eq!(dcs.take_turn(&session, "n3: rewind").await.unwrap(), None);
+        assert_eq!(dcs.take_cluster_lock(&session, "n3: rewind").await.unwrap(), None);
     }
-    let turn = LockAttempt::wait(&dcs, patience * 60, &name("n1"), "a test", patience / 4).await.unwrap();
-    assert_eq!(turn.evidence().is_ours, ours);
-    turn
+    let cluster_lock =
+        LockAttempt::wait(&dcs, patience * 60, &name("n1"), "a test", patience / 4).await.unwrap();
+    assert_eq!(cluster_lock.evidence().is_ours, ours);
+    cluster_lock
 }
 
 /// Content of a standby on the leader's timeline.
@@ -213,8 +214,8 @@ fn a_missing_proof_refuses_and_changes_nothing() {
         RemovalRefusal::NotNamed
     );
     // 4: another member has the lock. 5: unreplicated data. 6: no disk space.
-    let others = RemovalRequest { turn: Some(turn(false)), ..request(&paths) };
-    assert_eq!(refused(&paths, others), RemovalRefusal::TurnOfAnother("n3: rewind".into()));
+    let others = RemovalRequest { cluster_lock: Some(cluster_lock(false)), ..request(&paths) };
+    assert_eq!(refused(&paths, others), RemovalRefusal::LockOfAnother("n3: rewind".into()));
     assert_eq!(
         refused(&paths, RemovalRequest { content: None, ..request(&paths) }),
         RemovalRefusal::HistoryUnknown
@@ -231,14 +232,14 @@ fn a_missing_proof_refuses_and_changes_nothing() {
     );
     // The directory is an unfinished bootstrap, but the store already contains the cluster.
     let mut bootstrap = RemovalRequest { leadership: None, ..request(&paths) };
-    (bootstrap.permission.grounds, bootstrap.permission.our_marker) =
+    (bootstrap.permission.removal_reason, bootstrap.permission.our_marker) =
         (RemovalReason::UnfinishedBootstrap, true);
     let initialize = Initialize::Done(SystemId(7));
     bootstrap.registered = Some(RegisteredCluster { at: Moment::now(), initialize });
     assert_eq!(refused(&paths, bootstrap), RemovalRefusal::KnownToTheStore);
     // 7: an automatic removal that the settings do not allow.
     let mut automatic = request(&paths);
-    automatic.permission.grounds = RemovalReason::Diverged;
+    automatic.permission.removal_reason = RemovalReason::Diverged;
     assert_eq!(
         refused(&paths, automatic),
         RemovalRefusal::Setting("remove_data_directory_on_diverged_timelines")

@@ -294,8 +294,8 @@ pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -
     let control = controldata::read(&settings.paths).await?;
     let (mut conf, _) = settings.standby_conf(None, &control.limits);
     conf.parameters.remove(RESTORE);
-    let sifted = whole(&command, control.wal_segment_size);
-    conf.recovery.get_or_insert_default().insert(RESTORE.to_owned(), sifted);
+    let checked = whole(&command, control.wal_segment_size);
+    conf.recovery.get_or_insert_default().insert(RESTORE.to_owned(), checked);
     if conf::put(&settings.paths, &conf).await?.any() {
         tracing::info!(
             "the last promotion failed: during this one a file that is torn in the archive counts as missing"

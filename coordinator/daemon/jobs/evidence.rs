@@ -130,15 +130,16 @@ async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lead
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
     let at = Moment::now();
-    let lineage = replication::lineage(&session).await.context("reading the leader's history")?;
+    let leader_history =
+        replication::timeline_history(&session).await.context("reading the leader's history")?;
     let position = "SELECT CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_lsn() END";
     let rows = session.simple(position).await?;
     let written = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
     Ok(LeaderTimelines {
         member: leader.clone(),
         at,
-        timeline: lineage.timeline,
-        switches: lineage.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
+        timeline: leader_history.timeline,
+        switches: leader_history.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         written: written.context("the leader reported no WAL position")?,
     })
 }
@@ -185,9 +186,9 @@ pub async fn registered(context: &JobContext) -> Option<RegisteredCluster> {
 }
 
 /// Creates the audit record of a planned action on the data directory.
-pub fn planned(context: &JobContext, what: &str, grounds: RemovalReason) -> AuditEvent {
+pub fn planned(context: &JobContext, what: &str, removal_reason: RemovalReason) -> AuditEvent {
     let act = journal::act(context.settings.node.name.as_str(), what, &context.settings.paths);
-    let who = match grounds {
+    let who = match removal_reason {
         RemovalReason::Reinitialize | RemovalReason::PointInTime => {
             "an operator, by request for this node".to_owned()
         }
@@ -195,7 +196,12 @@ pub fn planned(context: &JobContext, what: &str, grounds: RemovalReason) -> Audi
             act.who.clone()
         }
     };
-    AuditEvent { who, why: format!("{grounds:?}"), evidence: "see the entry's ticket".to_owned(), ..act }
+    AuditEvent {
+        who,
+        why: format!("{removal_reason:?}"),
+        evidence: "see the entry's ticket".to_owned(),
+        ..act
+    }
 }
 
 /// Writes to the audit log that an operator's request was refused.

@@ -297,26 +297,26 @@ pub fn address(context: &JobContext, member: &NodeName) -> anyhow::Result<(Strin
 /// Moves the data directory to the quarantine, if the safety checks pass.
 pub async fn retire(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     leader: Option<&NodeName>,
 ) -> anyhow::Result<JobEffect> {
-    retire_of(context, grounds, leader, context.directory).await
+    retire_of(context, removal_reason, leader, context.directory).await
 }
 
 /// Like `retire`, for the directory with this device and inode.
 pub(super) async fn retire_of(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     leader: Option<&NodeName>,
     directory: Option<(u64, u64)>,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     // An unfinished bootstrap is not a copy of any data, so the cluster-wide lock is not needed.
-    let turn = match grounds {
+    let cluster_lock = match removal_reason {
         RemovalReason::UnfinishedBootstrap => None,
-        _ => Some(turn(context, "moving a data directory aside", PATIENCE).await?),
+        _ => Some(wait_for_cluster_lock(context, "moving a data directory aside", PATIENCE).await?),
     };
-    let copied = leader.filter(|_| grounds != RemovalReason::UnfinishedBootstrap);
+    let copied = leader.filter(|_| removal_reason != RemovalReason::UnfinishedBootstrap);
     let work = async {
         let room = match copied {
             Some(leader) => evidence::room(context, leader).await,
@@ -327,18 +327,20 @@ pub(super) async fn retire_of(
             None => None,
         };
         let stopped = process::kill_all(&settings.paths, KILL).await?;
-        if grounds != RemovalReason::UnfinishedBootstrap {
+        if removal_reason != RemovalReason::UnfinishedBootstrap {
             archive::before_replacing(context).await;
         }
         let paths = settings.paths.clone();
-        let mut request =
-            RemovalRequest { identity_when_decided: directory, ..request(context, grounds, leadership)? };
-        request.turn.clone_from(&turn);
+        let mut request = RemovalRequest {
+            identity_when_decided: directory,
+            ..request(context, removal_reason, leadership)?
+        };
+        request.cluster_lock.clone_from(&cluster_lock);
         match copied {
             Some(leader) => evidence::complete(context, &mut request, leader, room).await,
             None => request.registered = evidence::registered(context).await,
         }
-        let act = evidence::planned(context, data_dir::audit::RETIRE, grounds);
+        let act = evidence::planned(context, data_dir::audit::RETIRE, removal_reason);
         let retired = off_loop(move || {
             let entry =
                 data_dir::audit::retire(&paths, stopped, request, &act).map_err(std::io::Error::other)?;
@@ -350,7 +352,7 @@ pub(super) async fn retire_of(
         evidence::remember(context).await;
         Ok(entry?)
     };
-    let entry = with_cluster_lock(context, turn.as_ref(), work).await?;
+    let entry = with_cluster_lock(context, cluster_lock.as_ref(), work).await?;
     tracing::warn!("the data directory was moved aside, whole, to {}", entry.display());
     Ok(JobEffect::OtherData)
 }
@@ -369,7 +371,7 @@ pub async fn consent(context: &JobContext, leader: &NodeName) -> anyhow::Result<
 }
 
 /// Waits for the cluster-wide lock for moving or deleting a data directory.
-pub(super) async fn turn(
+pub(super) async fn wait_for_cluster_lock(
     context: &JobContext,
     what: &str,
     patience: Duration,
@@ -381,19 +383,19 @@ pub(super) async fn turn(
 /// Does `work` while the lock is held, then releases it.
 pub(super) async fn with_cluster_lock<T>(
     context: &JobContext,
-    turn: Option<&LockAttempt>,
+    cluster_lock: Option<&LockAttempt>,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let Some(turn) = turn else { return work.await };
-    let done = turn.hold(&context.dcs, work).await;
-    turn.clone().give_back(&context.dcs).await;
+    let Some(cluster_lock) = cluster_lock else { return work.await };
+    let done = cluster_lock.hold(&context.dcs, work).await;
+    cluster_lock.clone().give_back(&context.dcs).await;
     done
 }
 
 /// Creates a request for a removal permit, with all evidence that only this job has.
 pub(super) fn request(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     leadership: Option<LeaderEvidence>,
 ) -> anyhow::Result<RemovalRequest> {
     let settings = &context.settings;
@@ -402,26 +404,26 @@ pub(super) fn request(
         identity_when_decided: context.directory,
         leadership,
         copy: None,
-        turn: None,
+        cluster_lock: None,
         content: None,
         space: None,
         registered: None,
         known_names: paths::named(&settings.paths.data_dir, &settings.postgres.parameters),
         permission: RemovalSettings {
-            grounds,
+            removal_reason,
             after_failed_rewind: settings.postgres.repair.remove_data_directory_on_rewind_failure,
             when_diverged: settings.postgres.repair.remove_data_directory_on_diverged_timelines,
-            named: (grounds == RemovalReason::Reinitialize).then(|| settings.node.name.clone()),
+            named: (removal_reason == RemovalReason::Reinitialize).then(|| settings.node.name.clone()),
             our_marker: UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some(),
-            paused: settings.cluster.pause && grounds != RemovalReason::Reinitialize,
+            paused: settings.cluster.pause && removal_reason != RemovalReason::Reinitialize,
             protected: data_dir::approvals::protects(
                 &settings.paths,
                 settings.postgres.matriarch.deletion_protection,
             ),
-            loss_agreed: grounds == RemovalReason::Reinitialize
+            loss_agreed: removal_reason == RemovalReason::Reinitialize
                 && data_dir::approvals::loss_agreed(&settings.paths),
         },
-        why: format!("{grounds:?}"),
+        why: format!("{removal_reason:?}"),
     })
 }
 

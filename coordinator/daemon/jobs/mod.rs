@@ -142,10 +142,12 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         Task::RecoverCrash => repair::recover_crash(context).await,
         Task::Rewind { from } => repair::rewind(context, from).await,
         Task::Reclone { leader, entry: Some(entry), .. } => reclone::restore(context, leader, entry).await,
-        Task::Reclone { grounds, leader, from, plain, entry: None } => {
-            reclone::reclone(context, *grounds, leader, from, *plain).await
+        Task::Reclone { removal_reason, leader, from, plain, entry: None } => {
+            reclone::reclone(context, *removal_reason, leader, from, *plain).await
         }
-        Task::Retire { grounds, leader } => initdb_clone::retire(context, *grounds, leader.as_ref()).await,
+        Task::Retire { removal_reason, leader } => {
+            initdb_clone::retire(context, *removal_reason, leader.as_ref()).await
+        }
         Task::Restart { request, standby, timeout, closed } => {
             match start_stop::obstacle_to_restart(context, standby.as_ref()).await? {
                 // An operator asked for the restart and waits for the answer. This is not an error.

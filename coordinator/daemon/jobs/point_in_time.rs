@@ -16,7 +16,9 @@ use tokio::sync::watch;
 
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, restore};
-use crate::jobs::initdb_clone::{KILL, PATIENCE, leadership, request, turn, with_cluster_lock};
+use crate::jobs::initdb_clone::{
+    KILL, PATIENCE, leadership, request, wait_for_cluster_lock, with_cluster_lock,
+};
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
@@ -154,8 +156,10 @@ pub async fn replace(
     with: &Replacement,
     timeout: Option<Duration>,
 ) -> anyhow::Result<JobEffect> {
-    let turn = turn(context, "restoring the cluster to another time", PATIENCE).await?;
-    let aside = with_cluster_lock(context, Some(&turn), exchange(context, with, &turn)).await?;
+    let cluster_lock =
+        wait_for_cluster_lock(context, "restoring the cluster to another time", PATIENCE).await?;
+    let aside =
+        with_cluster_lock(context, Some(&cluster_lock), exchange(context, with, &cluster_lock)).await?;
     tracing::warn!(
         "the cluster now uses the restored data; the previous data directory is in {}",
         aside.display()
@@ -164,12 +168,16 @@ pub async fn replace(
     start_stop::start_standby_from(context, stopped, None, timeout, false).await
 }
 
-async fn exchange(context: &JobContext, with: &Replacement, turn: &LockAttempt) -> anyhow::Result<PathBuf> {
+async fn exchange(
+    context: &JobContext,
+    with: &Replacement,
+    cluster_lock: &LockAttempt,
+) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
     let me = &settings.node.name;
     let asked = async || {
         let mut asked = request(context, RemovalReason::PointInTime, Some(leadership(context, me).await?))?;
-        (asked.turn, asked.space) = (Some(turn.clone()), Some(evidence::no_copy(context)));
+        (asked.cluster_lock, asked.space) = (Some(cluster_lock.clone()), Some(evidence::no_copy(context)));
         anyhow::Ok(asked)
     };
     let (paths, first) = (settings.paths.clone(), asked().await?);

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::data_dir::{approvals, purge};
-use crate::jobs::initdb_clone::{address, leadership, turn, with_cluster_lock};
+use crate::jobs::initdb_clone::{address, leadership, wait_for_cluster_lock, with_cluster_lock};
 use crate::jobs::{JobContext, evidence};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{ConnectTarget, Paths, off_loop, replication};
@@ -54,12 +54,12 @@ pub async fn weigh(context: &JobContext, entry: &str) -> anyhow::Result<Approval
 /// # Errors
 /// Fails if a safety check refuses or the deletion fails.
 pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u64> {
-    let turn = turn(context, "freeing an entry of the quarantine", PATIENCE).await?;
+    let cluster_lock = wait_for_cluster_lock(context, "freeing an entry of the quarantine", PATIENCE).await?;
     let work = async {
         let folder = folder(context, &order.entry)?;
         let act = act(context, &folder, order.who, order.why);
         let mut request = request(context, folder, order.identity, order.leave).await?;
-        request.turn = Some(turn.clone());
+        request.cluster_lock = Some(cluster_lock.clone());
         let paths = context.settings.paths.clone();
         let act = AuditEvent { evidence: format!("{request:?}"), ..act };
         let freed =
@@ -68,7 +68,7 @@ pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u6
         evidence::remember(context).await;
         Ok(freed?)
     };
-    with_cluster_lock(context, Some(&turn), work).await
+    with_cluster_lock(context, Some(&cluster_lock), work).await
 }
 
 /// Writes to the audit log that an interrupted deletion was completed.
@@ -132,7 +132,7 @@ async fn request(
         members: members(context).await,
         min_copies: own.min_copies,
         max_backup_age: own.max_backup_age,
-        turn: None,
+        cluster_lock: None,
         protected: approvals::protects(&settings.paths, own.deletion_protection),
         paused: settings.cluster.pause,
         leave,

@@ -12,7 +12,9 @@ use dcs::{Initialize, Lsn, SystemId};
 
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, PendingCopy, restore};
-use crate::jobs::initdb_clone::{KILL, address, clone, leadership, request, retire, turn, with_cluster_lock};
+use crate::jobs::initdb_clone::{
+    KILL, address, clone, leadership, request, retire, wait_for_cluster_lock, with_cluster_lock,
+};
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, archive, evidence, repair};
 use crate::postgres::clone::CloneOptions;
@@ -31,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 /// safety checks pass.
 pub async fn reclone(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     leader: &NodeName,
     from: &NodeName,
     plain: bool,
@@ -44,7 +46,7 @@ pub async fn reclone(
     // Run the safety checks before the copy, which can take hours. They run again before the
     // exchange.
     let room = evidence::room(context, leader).await;
-    let mut asked = request(context, grounds, Some(leadership(context, leader).await?))?;
+    let mut asked = request(context, removal_reason, Some(leadership(context, leader).await?))?;
     evidence::complete(context, &mut asked, leader, room).await;
     let options = settings.postgres.cloning.basebackup.clone();
     let own = !plain
@@ -63,30 +65,35 @@ pub async fn reclone(
     });
     if let Some(why) = apart.await? {
         tracing::info!("the data directory is moved aside before a copy is made, not after: {why}");
-        retire(context, grounds, Some(leader)).await?;
+        retire(context, removal_reason, Some(leader)).await?;
         return clone(context, from, plain).await;
     }
-    let (beside, complete) = copy(context, grounds, from, system_id).await?;
+    let (beside, complete) = copy(context, removal_reason, from, system_id).await?;
     data_dir::reached("cloned");
     // Wait long for the lock, because the copy took long.
-    let turn = turn(context, "exchanging a data directory for a new copy", PATIENCE).await?;
-    with_cluster_lock(context, Some(&turn), exchange(context, grounds, leader, (beside, complete), &turn))
-        .await
+    let cluster_lock =
+        wait_for_cluster_lock(context, "exchanging a data directory for a new copy", PATIENCE).await?;
+    with_cluster_lock(
+        context,
+        Some(&cluster_lock),
+        exchange(context, removal_reason, leader, (beside, complete), &cluster_lock),
+    )
+    .await
 }
 
 /// Creates and verifies the copy.
 async fn copy(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     from: &NodeName,
     system_id: SystemId,
 ) -> anyhow::Result<(PendingCopy, CompleteDataDir)> {
     let settings = &context.settings;
     let (host, port) = address(context, from)?;
     let (paths, quarantine) = (settings.paths.clone(), settings.node.matriarch.quarantine_dir.clone());
-    let why = format!("{grounds:?}");
+    let why = format!("{removal_reason:?}");
     let beside = off_loop(move || {
-        data_dir::prepare(&paths, &quarantine, grounds, &why).map_err(std::io::Error::other)
+        data_dir::prepare(&paths, &quarantine, removal_reason, &why).map_err(std::io::Error::other)
     })
     .await?;
     let order = CloneOptions {
@@ -105,19 +112,19 @@ async fn copy(
 /// Collects all evidence again, and exchanges the copy and the data directory.
 async fn exchange(
     context: &JobContext,
-    grounds: RemovalReason,
+    removal_reason: RemovalReason,
     leader: &NodeName,
     (beside, complete): (PendingCopy, CompleteDataDir),
-    turn: &LockAttempt,
+    cluster_lock: &LockAttempt,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let copied = controldata::read_from(&settings.paths, beside.path()).await?;
     let stopped = process::kill_all(&settings.paths, KILL).await?;
     archive::before_replacing(context).await;
-    let leaders = lineage(context, leader).await?;
+    let leaders = leader_history(context, leader).await?;
     let floor = floor(context, leader).await?;
-    let mut asked = request(context, grounds, Some(leadership(context, leader).await?))?;
-    asked.turn = Some(turn.clone());
+    let mut asked = request(context, removal_reason, Some(leadership(context, leader).await?))?;
+    asked.cluster_lock = Some(cluster_lock.clone());
     evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
     asked.copy = Some(VerifiedCopy {
         system_id: copied.system_id,
@@ -126,7 +133,7 @@ async fn exchange(
         is_near: data_dir::same_file_system(beside.path(), &settings.paths.data_dir),
     });
     let paths = settings.paths.clone();
-    let act = evidence::planned(context, data_dir::audit::EXCHANGE, grounds);
+    let act = evidence::planned(context, data_dir::audit::EXCHANGE, removal_reason);
     let exchanged = off_loop(move || {
         let copy = (beside, complete, floor);
         data_dir::audit::exchange(&paths, stopped, asked, copy, &act).map_err(std::io::Error::other)
@@ -152,11 +159,14 @@ pub(super) async fn floor(context: &JobContext, leader: &NodeName) -> anyhow::Re
 }
 
 /// Returns the leader's timeline and its history.
-pub(super) async fn lineage(context: &JobContext, leader: &NodeName) -> anyhow::Result<TimelineHistory> {
+pub(super) async fn leader_history(
+    context: &JobContext,
+    leader: &NodeName,
+) -> anyhow::Result<TimelineHistory> {
     let (host, port) = address(context, leader)?;
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
-    Ok(replication::lineage(&session).await?)
+    Ok(replication::timeline_history(&session).await?)
 }
 
 /// Time to wait for the cluster-wide lock.
@@ -180,14 +190,15 @@ pub async fn consent(context: &JobContext, leader: &NodeName, entry: &str) -> an
 /// Exchanges the data directory and an entry, if the safety checks pass. After that, the node
 /// compares the restored data with the leader, as after any start.
 pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<JobEffect> {
-    let turn = turn(context, "putting back what the quarantine holds", LOCK_PATIENCE).await?;
+    let cluster_lock =
+        wait_for_cluster_lock(context, "putting back what the quarantine holds", LOCK_PATIENCE).await?;
     let work = async {
         let folder = folder(context, entry)?;
         let stopped = process::kill_all(&context.settings.paths, KILL).await?;
         let floor = floor(context, leader).await?;
         let mut asked =
             request(context, RemovalReason::Reinitialize, Some(leadership(context, leader).await?))?;
-        asked.turn = Some(turn.clone());
+        asked.cluster_lock = Some(cluster_lock.clone());
         evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
         let act = evidence::planned(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
         let act = AuditEvent { why: format!("{} takes its place", folder.display()), ..act };
@@ -200,7 +211,7 @@ pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> an
         evidence::remember(context).await;
         Ok(restored?)
     };
-    let aside = with_cluster_lock(context, Some(&turn), work).await?;
+    let aside = with_cluster_lock(context, Some(&cluster_lock), work).await?;
     tracing::warn!(
         "{entry} was put back from the quarantine; what was in its place is whole in {}",
         aside.display()

@@ -14,7 +14,9 @@ use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
 use crate::data_dir::{LockAttempt, WalBackup, snapshot};
 use crate::jobs::archive::{ARCHIVE, archive_ready, archiver};
-use crate::jobs::initdb_clone::{KILL, RECOVERY, address, leadership, request, turn, with_cluster_lock};
+use crate::jobs::initdb_clone::{
+    KILL, RECOVERY, address, leadership, request, wait_for_cluster_lock, with_cluster_lock,
+};
 use crate::jobs::{JobContext, JobEffect, archive, evidence};
 use crate::os::program::{CommandError, Program};
 use crate::postgres::conninfo::write_pgpass;
@@ -28,7 +30,7 @@ use crate::postgres::{
 };
 
 /// Time to wait while other members do the same repair.
-const TURN: Duration = Duration::from_secs(300);
+const LOCK_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs crash recovery on a stopped primary, after copying its WAL.
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
@@ -59,17 +61,21 @@ pub async fn rewind(context: &JobContext, from: &NodeName) -> anyhow::Result<Job
              (matriarchctl reinit), and put such files elsewhere (unix_socket_directories)"
         );
     }
-    let turn = turn(context, "a rewind", TURN).await?;
-    with_cluster_lock(context, Some(&turn), rewind_in(context, from, &turn)).await
+    let cluster_lock = wait_for_cluster_lock(context, "a rewind", LOCK_WAIT).await?;
+    with_cluster_lock(context, Some(&cluster_lock), rewind_in(context, from, &cluster_lock)).await
 }
 
-async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) -> anyhow::Result<JobEffect> {
+async fn rewind_in(
+    context: &JobContext,
+    from: &NodeName,
+    cluster_lock: &LockAttempt,
+) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
     let (host, port) = address(context, from)?;
     let stopped = process::kill_all(&settings.paths, KILL).await?;
     let mut asked = request(context, RemovalReason::Diverged, Some(leadership(context, from).await?))?;
-    asked.turn = Some(turn.clone());
+    asked.cluster_lock = Some(cluster_lock.clone());
     evidence::complete(context, &mut asked, from, Some(evidence::no_copy(context))).await;
     let paths = settings.paths.clone();
     let (stopped, kept) = off_loop(move || {
@@ -100,7 +106,7 @@ async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) ->
         floor: fork,
     };
     run_pg_rewind(&settings.paths, &stopped, &saved_wal, &order).await?;
-    nudge(&order.source).await;
+    write_wal_record(&order.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
     let paths = settings.paths.clone();
     off_loop(move || {
@@ -114,7 +120,7 @@ async fn rewind_in(context: &JobContext, from: &NodeName, turn: &LockAttempt) ->
 /// Makes the leader write one WAL record. The rewound server must pass the leader's position before
 /// it accepts connections. If that position is at the start of an empty segment, an idle leader may
 /// write nothing for 30 s.
-async fn nudge(source: &ConnectTarget) {
+async fn write_wal_record(source: &ConnectTarget) {
     // If the leader does not answer, its next write has the same effect.
     if let Ok(session) = PostgresSession::open(source, SessionTimeouts::default()).await {
         let _ = session.simple("SELECT txid_current()").await;
@@ -126,7 +132,7 @@ pub(super) async fn fork(context: &JobContext, leader: &NodeName, timeline: Time
     let (host, port) = address(context, leader)?;
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
-    let leaders = replication::lineage(&session).await?;
+    let leaders = replication::timeline_history(&session).await?;
     let wal = context.settings.paths.wal();
     let own = off_loop(move || replication::local_history(&wal, timeline)).await?;
     // Without a history file, the earlier timelines are taken to be those of the leader.
@@ -181,7 +187,7 @@ async fn snapshot(
         }
         Err(error) if own.rewind == RewindPolicy::Snapshot => anyhow::bail!(
             "the data directory stays as it is: matriarch.rewind asks for a snapshot before anything is written over, and {error}. \
-             Write matriarch.snapshot_command, or matriarch.rewind: capsule if a copy of the WAL is enough"
+             Write matriarch.snapshot_command, or matriarch.rewind: saved_wal if a copy of the WAL is enough"
         ),
         Err(error @ SnapshotError::NoDriver(_)) => {
             tracing::debug!("{error}");

@@ -164,7 +164,7 @@ impl Node {
             Step::SeekLeave(names) => self.seek_leave(names),
             Step::SeekVotes { names, epoch } => self.seek_votes(names, *epoch),
             Step::GoOn { epoch, sent, span, until } => self.go_on(*epoch, *sent, *span, *until),
-            Step::ReadLineage(member) => self.read_lineage(member)?,
+            Step::ReadLeaderHistory(member) => self.read_leader_history(member)?,
             Step::Follow(upstream) => self.follow(upstream.as_ref()).await?,
             Step::Slots(changes) => self.change_slots(changes).await?,
             Step::WriteHistory => self.write_history().await?,
@@ -282,7 +282,7 @@ impl Node {
         Ok(())
     }
 
-    fn read_lineage(&mut self, member: &config::NodeName) -> anyhow::Result<()> {
+    fn read_leader_history(&mut self, member: &config::NodeName) -> anyhow::Result<()> {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let epoch = view.leader.as_ref().context("there is no leader")?.epoch;
         let record = view.members.get(member).context("the leader has no member record")?;

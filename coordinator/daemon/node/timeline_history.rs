@@ -102,13 +102,13 @@ async fn read(question: &HistoryRequest) -> anyhow::Result<LeaderHistory> {
         }
         (session, _) => session?,
     };
-    let lineage = replication::lineage(&session).await?;
+    let leader_history = replication::timeline_history(&session).await?;
     Ok(LeaderHistory {
         member: question.member.clone(),
         epoch: question.epoch,
-        timeline: lineage.timeline,
-        switches: lineage.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
-        settled: lineage.settled,
+        timeline: leader_history.timeline,
+        switches: leader_history.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
+        settled: leader_history.settled,
     })
 }
 

@@ -48,14 +48,14 @@ pub async fn promote(
     let writable = async {
         let mut ask = tokio::time::interval(ASK);
         ask.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for turn in 0_u64.. {
+        for attempt in 0_u64.. {
             // Repeat the request: a standby that has just lost its upstream may first sleep for
             // `wal_retrieve_retry_interval` (5 s). A repeated signal wakes it.
-            if turn.is_multiple_of(8) {
+            if attempt.is_multiple_of(8) {
                 match request_promotion(paths, &request, postmaster, &may).await {
                     // An earlier request may still take effect. Wait for it or for the end of the
                     // server.
-                    Err(RunError::TooLate) if turn > 0 => {}
+                    Err(RunError::TooLate) if attempt > 0 => {}
                     done => done?,
                 }
             }
@@ -72,7 +72,7 @@ pub async fn promote(
             if writable {
                 break;
             }
-            if turn % READERS == READERS - 1 {
+            if attempt % READERS == READERS - 1 {
                 ended += session.simple(END_READERS).await.map_or(0, |rows| rows.len());
             }
         }

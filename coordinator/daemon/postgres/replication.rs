@@ -86,7 +86,7 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Ti
 }
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
-pub async fn lineage(session: &PostgresSession) -> Result<TimelineHistory, QueryError> {
+pub async fn timeline_history(session: &PostgresSession) -> Result<TimelineHistory, QueryError> {
     let state = "SELECT NOT pg_is_in_recovery(), c.timeline_id, \
          CASE WHEN pg_is_in_recovery() THEN c.timeline_id ELSE \
            ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int4 END \

@@ -237,7 +237,7 @@ pub async fn stop(
         () = postmaster.exited() => None,
         () = patience.into().end(paths) => Some("it did not stop in time"),
         () = frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
-        () = deaf(paths, postmaster, stop) => Some("its postmaster does not react"),
+        () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not react"),
         // The last checkpoint is written, so crash recovery is not needed.
         () = lingers(paths), if stop == ShutdownMode::ForRestart => None,
     };
@@ -255,7 +255,7 @@ async fn frozen(postmaster: &Postmaster) {
 
 /// Returns if the postmaster does not react to the shutdown. It should first write `stopping` to
 /// its PID file.
-async fn deaf(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
+async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
     let patience = match stop {
         // After a kill, recovery takes longer, so give a busy host more time.
         ShutdownMode::Fast | ShutdownMode::ForRestart => Duration::from_secs(3),

@@ -114,7 +114,7 @@ fn is_kept(keys: &ClusterKeys, key: &str) -> bool {
                 | RecordKey::Member(_)
                 | RecordKey::Epoch
                 | RecordKey::Bootstrap
-                | RecordKey::Turn
+                | RecordKey::ClusterLock
                 // Backups contain no secret. The members write their secret into the new store.
                 | RecordKey::Secret
         )

@@ -14,8 +14,12 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::LeaseGone`] if the session expired. [`StoreError::Unknown`] if no attempt was
     /// answered in time; you can try again.
-    pub async fn take_turn(&self, session: &StoreSession, what: &str) -> Result<Option<String>, StoreError> {
-        let key = self.path(&RecordKey::Turn);
+    pub async fn take_cluster_lock(
+        &self,
+        session: &StoreSession,
+        what: &str,
+    ) -> Result<Option<String>, StoreError> {
+        let key = self.path(&RecordKey::ClusterLock);
         let txn = Txn {
             when: vec![Condition::Absent(key.clone())],
             then: vec![Write::Put { key: key.clone(), value: what.to_owned(), lease: session.lease() }],
@@ -31,7 +35,7 @@ impl Dcs {
     /// # Errors
     /// Any error of the store. The lock may then still be held.
     pub async fn wait_for_lock(&self) -> Result<(), StoreError> {
-        let (backend, key) = (self.backend(), self.path(&RecordKey::Turn));
+        let (backend, key) = (self.backend(), self.path(&RecordKey::ClusterLock));
         let patience = self.patience();
         let found = backend.load(&key, patience).await?;
         if !found.records.iter().any(|record| record.key == key) {

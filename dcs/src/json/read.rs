@@ -36,7 +36,10 @@ pub(crate) fn view<'a>(
         match keys.place(&record.key) {
             None
             | Some(
-                RecordKey::Turn | RecordKey::Repositories | RecordKey::BackupResults | RecordKey::Restores,
+                RecordKey::ClusterLock
+                | RecordKey::Repositories
+                | RecordKey::BackupResults
+                | RecordKey::Restores,
             ) => {}
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),

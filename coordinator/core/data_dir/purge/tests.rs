@@ -70,7 +70,11 @@ fn covered() -> PurgeEvidence {
         backup: None,
         min_copies: 2,
         max_backup_age: Duration::from_secs(3600),
-        turn: Some(ClusterLockState { holder: "n1: a purge".into(), is_ours: true, until: seconds(110) }),
+        cluster_lock: Some(ClusterLockState {
+            holder: "n1: a purge".into(),
+            is_ours: true,
+            until: seconds(110),
+        }),
         protected: false,
         paused: false,
         leave: PurgeAuthorization::OnePerson,
@@ -167,9 +171,12 @@ fn the_directory_stays_if_one_check_fails() {
         (with(|p| drop(p.members.pop())), few(1)),
         (with(|p| p.members.clear()), few(0)),
         (with(|p| p.members.iter_mut().for_each(|member| member.flushed = Lsn(799))), few(0)),
-        (with(|p| p.turn = None), RemovalRefusal::NoTurn.into()),
-        (with(|p| p.turn.as_mut().expect("there").is_ours = false), turn_of("n1: a purge")),
-        (with(|p| p.turn.as_mut().expect("there").until = seconds(100)), RemovalRefusal::TurnIsOver.into()),
+        (with(|p| p.cluster_lock = None), RemovalRefusal::NoLock.into()),
+        (with(|p| p.cluster_lock.as_mut().expect("there").is_ours = false), turn_of("n1: a purge")),
+        (
+            with(|p| p.cluster_lock.as_mut().expect("there").until = seconds(100)),
+            RemovalRefusal::LockExpired.into(),
+        ),
     ];
     for (purge, obstacle) in cases {
         let agreed = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..purge };
@@ -180,7 +187,7 @@ fn the_directory_stays_if_one_check_fails() {
 }
 
 fn turn_of(holder: &str) -> PurgeObstacle {
-    RemovalRefusal::TurnOfAnother(holder.into()).into()
+    RemovalRefusal::LockOfAnother(holder.into()).into()
 }
 
 /// Two people may agree to lose WAL that only the entry has, but not the last copies of the rest.

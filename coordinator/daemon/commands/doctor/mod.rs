@@ -367,7 +367,7 @@ async fn snapshots(settings: &Settings) -> DoctorFinding {
     match own.rewind {
         RewindPolicy::Snapshot => problem(format!(
             "matriarch.rewind asks for snapshots, and no driver serves here ({lacks}): a former leader would stay out of service; \
-             write matriarch.snapshot_command, or matriarch.rewind: capsule"
+             write matriarch.snapshot_command, or matriarch.rewind: saved_wal"
         )),
         RewindPolicy::WalBackup if own.snapshot_command.is_some() => {
             warning(format!("no snapshot is taken before a rewind ({lacks}): only the log is copied"))

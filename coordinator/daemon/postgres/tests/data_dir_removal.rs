@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::{LONG, TestInstance, until, working_in};
 use super::{TestDir, real};
 use crate::data_dir;
-use crate::data_dir::tests::{request, turn};
+use crate::data_dir::tests::{cluster_lock, request};
 use crate::data_dir::{DataDirError, RemovalRequest, RequiredSpace};
 use crate::postgres::clone::{CloneError, CloneOptions};
 use crate::postgres::controldata::ControlFile;
@@ -110,8 +110,8 @@ const TOLD: [FaultyRequest; 26] = [
     ("the copy lies elsewhere", 4, |r| copy(r).is_near = false),
     ("the copy is of another cluster", 4, |r| copy(r).system_id = SystemId(8)),
     ("the copy is of another history", 4, |r| copy(r).timeline = Timeline(9)),
-    ("the store gave no turn", 4, |r| r.turn = None),
-    ("another member's turn", 4, |r| r.turn = Some(apart(|| turn(false)))),
+    ("the store gave no lock", 4, |r| r.cluster_lock = None),
+    ("another member's lock", 4, |r| r.cluster_lock = Some(apart(|| cluster_lock(false)))),
     ("what it holds is not known", 5, |r| r.content = None),
     ("the leader's history is not known", 5, |r| content(r).leaders = None),
     ("it has what may have been acknowledged", 5, |r| {
@@ -122,7 +122,7 @@ const TOLD: [FaultyRequest; 26] = [
     ("a copy has no room", 6, |r| r.space = Some(RequiredSpace { needed: 1 << 60, reserve: 0 })),
     ("the reserve would be used", 6, |r| r.space = Some(RequiredSpace { needed: 0, reserve: 1 << 60 })),
     ("it is protected", 7, |r| r.permission.protected = true),
-    ("a setting forbids it", 7, |r| r.permission.grounds = RemovalReason::Diverged),
+    ("a setting forbids it", 7, |r| r.permission.removal_reason = RemovalReason::Diverged),
 ];
 
 fn lead(request: &mut RemovalRequest) -> &mut coordinator::data_dir::LeaderEvidence {
@@ -246,7 +246,7 @@ fn bootstrap(node: &TestInstance, control: &ControlFile) {
     ] {
         let mut request = in_order(node, control);
         (request.leadership, request.copy, request.registered) = (None, None, registered);
-        request.permission.grounds = RemovalReason::UnfinishedBootstrap;
+        request.permission.removal_reason = RemovalReason::UnfinishedBootstrap;
         request.permission.our_marker = marked;
         let before = inodes(data);
         let refusal = judged(&node.paths, node.stopped(), request);

@@ -41,7 +41,7 @@ fn verdict(
         switches: leader.switches.iter().map(|switch| (switch.timeline, switch.at)).collect(),
         settled: leader.settled,
     };
-    coordinator::lineage(control.timeline, end, was_primary, &[], &history)
+    coordinator::compare_histories(control.timeline, end, was_primary, &[], &history)
 }
 
 fn order(leader: &TestInstance, floor: Lsn) -> RewindOptions {
@@ -72,7 +72,7 @@ fn a_former_primary_follows_after_a_clean_handover() {
         start_stop::stop(&old.paths, &old_postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         promote(&new.paths, &new_postmaster, &new_session, LONG, || true).await.unwrap();
         new_session.checkpoint(LONG).await.unwrap();
-        let leader = replication::lineage(&new_session).await.unwrap();
+        let leader = replication::timeline_history(&new_session).await.unwrap();
         assert!(leader.takes_writes && leader.settled && leader.timeline == Timeline(2));
         let local = replication::local_history(&new.paths.wal(), Timeline(2)).unwrap().unwrap();
         assert_eq!(local, leader.switches);
@@ -112,7 +112,7 @@ fn a_diverged_primary_is_rewound() {
         let began = Moment::now();
         let control = controldata::read(&old.paths).await.unwrap();
         assert_eq!(control.state, DbState::InProduction);
-        let leader = replication::lineage(&new_session).await.unwrap();
+        let leader = replication::timeline_history(&new_session).await.unwrap();
         let fork = leader.switches.first().unwrap().at;
         // Segment 0 does not exist. An attempt that finds a gap must not take space.
         let quarantine = old.paths.beside(".quarantine");
@@ -130,7 +130,7 @@ fn a_diverged_primary_is_rewound() {
         assert_eq!(found, fork);
 
         new_session.checkpoint(LONG).await.unwrap();
-        assert!(replication::lineage(&new_session).await.unwrap().settled);
+        assert!(replication::timeline_history(&new_session).await.unwrap().settled);
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the copy of the WAL");
@@ -211,7 +211,7 @@ fn missing_wal_is_restored_for_a_rewind() {
             old_session.simple("CREATE TABLE public.t (i int); SELECT pg_switch_wal()").await.unwrap();
             old_session.simple("DROP TABLE public.t").await.unwrap();
         }
-        let fork = replication::lineage(&new_session).await.unwrap().switches.first().unwrap().at;
+        let fork = replication::timeline_history(&new_session).await.unwrap().switches.first().unwrap().at;
         let needed = waldump::segment_name(Timeline(1), fork.0 >> 24, 16 << 20);
         until("the needed segment is archived and recycled", async || {
             old_session.checkpoint(LONG).await.unwrap();
