@@ -35,7 +35,7 @@ const CALM: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_secs(5);
 /// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(30);
-/// Number of applications of each habit behind PgBouncer: 20 in all.
+/// Number of applications of each kind behind PgBouncer: 20 in all.
 const EACH: usize = 4;
 /// Number of the client that connects through HAProxy, as most applications do.
 const ROUTED: u16 = 0;

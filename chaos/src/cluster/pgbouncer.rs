@@ -61,6 +61,19 @@ pub fn section(cluster: &Cluster, consoles: &[SocketAddr]) -> Value {
     })
 }
 
+/// Returns true if the installed PgBouncer keeps prepared statements in transaction pooling (1.21 and later).
+///
+/// # Errors
+/// If it cannot be installed, or does not tell its version.
+pub async fn keeps_prepared_statements() -> anyhow::Result<bool> {
+    let mut command = std::process::Command::new(packages::get("pgbouncer", RequiredProgram::Pgbouncer)?);
+    command.arg("--version");
+    let said = process::run(command, ANSWER).await?;
+    let mut numbers = said.split([' ', '.']).skip(1).map(str::parse::<u32>);
+    let version = numbers.next().zip(numbers.next()).context("PgBouncer does not tell its version")?;
+    Ok((version.0?, version.1?) >= (1, 21))
+}
+
 /// The SCRAM secret of the role `postgres`, if the cluster has a leader. With a plain password,
 /// PgBouncer computes the secret again for each login, and serves no other client meanwhile.
 async fn scram_secret(cluster: &Cluster) -> Option<String> {
@@ -96,9 +109,10 @@ impl PgBouncer {
             }
         };
         let own = dir.join(format!("own{number}.ini"));
+        let prepared = if keeps_prepared_statements().await? { "max_prepared_statements = 200" } else { "" };
         let text = format!(
             "[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\npool_mode = transaction\n\
-             tcp_user_timeout = 5000\n\
+             tcp_user_timeout = 5000\n{prepared}\n\
              auth_type = scram-sha-256\nauth_file = {}\nadmin_users = {console}\n{settings}\n",
             address.ip(),
             address.port(),

@@ -9,9 +9,11 @@ use std::time::Duration;
 use dcs::Moment;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_postgres::Statement;
 use tokio_postgres::types::Type;
 
 use crate::cluster::node::ClusterNode;
+use crate::cluster::pgbouncer;
 use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 
@@ -27,7 +29,7 @@ const PACE: Duration = Duration::from_millis(10);
 pub enum ApplicationKind {
     /// One statement.
     Insert,
-    /// One statement with a parameter, which is parsed first.
+    /// One statement with a parameter. It is prepared once for each connection, if PgBouncer supports that.
     Parameter,
     /// Two inserts in a transaction.
     Transaction,
@@ -46,6 +48,8 @@ impl ApplicationKind {
 /// What all applications have seen.
 #[derive(Debug, Default)]
 struct ApplicationLog {
+    /// True if the applications use prepared statements.
+    prepares: bool,
     next: AtomicI64,
     acked: Mutex<BTreeSet<i64>>,
     count: AtomicU64,
@@ -54,10 +58,13 @@ struct ApplicationLog {
 }
 
 impl ApplicationLog {
-    /// Notes how long one piece of work took.
-    fn took(&self, time: Duration) {
+    /// Runs one statement or login, and notes how long it took.
+    async fn timed<T>(&self, statement: impl Future<Output = T>) -> T {
+        let began = Moment::now();
+        let answer = statement.await;
         let mut longest = lock(&self.longest);
-        *longest = time.max(*longest);
+        *longest = Moment::now().since(began).max(*longest);
+        answer
     }
 }
 
@@ -68,7 +75,7 @@ pub struct ApplicationReport {
     pub acked: BTreeSet<i64>,
     /// The errors, with the application that got them.
     pub failed: Vec<String>,
-    /// The longest time that one piece of work took.
+    /// The longest time that one statement or login took.
     pub longest: Duration,
 }
 
@@ -81,14 +88,15 @@ pub struct Applications {
 }
 
 impl Applications {
-    /// Creates the table `orders`, and starts `each` applications of each habit at each address.
+    /// Creates the table `orders`, and starts `each` applications of each kind at each address.
     ///
     /// # Errors
     /// If the leader refuses the table, or nothing is written within a minute.
     pub async fn start(leader: &ClusterNode, servers: &[SocketAddr], each: usize) -> anyhow::Result<Self> {
         leader.sql("drop table if exists orders; create table orders (id bigint primary key)").await?;
-        let mut applications =
-            Self { log: Arc::default(), running: JoinSet::new(), stop: watch::channel(false).0 };
+        let prepares = pgbouncer::keeps_prepared_statements().await?;
+        let log = Arc::new(ApplicationLog { prepares, ..ApplicationLog::default() });
+        let mut applications = Self { log, running: JoinSet::new(), stop: watch::channel(false).0 };
         for server in servers {
             for kind in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
                 let (log, stop) = (Arc::clone(&applications.log), applications.stop.subscribe());
@@ -138,7 +146,6 @@ async fn live(
 ) {
     let mut session = None;
     while !*stop.borrow() {
-        let began = Moment::now();
         match work(server, kind, &log, &mut session).await {
             Ok(rows) => {
                 lock(&log.acked).extend(rows);
@@ -149,8 +156,6 @@ async fn live(
                 session = None;
             }
         }
-        let took = Moment::now().since(began);
-        log.took(took);
         tokio::time::sleep(PACE).await;
     }
 }
@@ -160,36 +165,47 @@ async fn work(
     server: SocketAddr,
     kind: ApplicationKind,
     log: &ApplicationLog,
-    session: &mut Option<SqlSession>,
+    session: &mut Option<(SqlSession, Option<Statement>)>,
 ) -> anyhow::Result<Vec<i64>> {
-    let open = match session.take() {
+    let (open, mut prepared) = match session.take() {
         Some(open) => open,
-        None => SqlSession::open(server, STATEMENT).await?,
+        None => (log.timed(SqlSession::open(server, STATEMENT)).await?, None),
     };
     let id = log.next.fetch_add(2, Ordering::SeqCst);
     let insert = |id: i64| format!("insert into orders values ({id})");
     let rows = match kind {
         ApplicationKind::Insert | ApplicationKind::Reconnect => {
-            open.rows(&insert(id), STATEMENT).await?;
+            log.timed(open.rows(&insert(id), STATEMENT)).await?;
+            vec![id]
+        }
+        ApplicationKind::Parameter if log.prepares => {
+            let inserted = async {
+                let statement = match prepared.take() {
+                    Some(statement) => statement,
+                    None => open.client.prepare("insert into orders values ($1)").await?,
+                };
+                open.client.execute(&statement, &[&id]).await.map(|_| statement)
+            };
+            prepared = Some(log.timed(tokio::time::timeout(STATEMENT, inserted)).await??);
             vec![id]
         }
         ApplicationKind::Parameter => {
             let parameters = [(&id as &(dyn tokio_postgres::types::ToSql + Sync), Type::INT8)];
             let inserted = open.client.query_typed("insert into orders values ($1)", &parameters);
-            tokio::time::timeout(STATEMENT, inserted).await??;
+            log.timed(tokio::time::timeout(STATEMENT, inserted)).await??;
             vec![id]
         }
         ApplicationKind::Transaction | ApplicationKind::LongTransaction => {
-            open.rows("begin", STATEMENT).await?;
-            open.rows(&insert(id), STATEMENT).await?;
+            log.timed(open.rows("begin", STATEMENT)).await?;
+            log.timed(open.rows(&insert(id), STATEMENT)).await?;
             if kind == ApplicationKind::LongTransaction {
-                open.rows("select pg_sleep(0.1)", STATEMENT).await?;
+                log.timed(open.rows("select pg_sleep(0.1)", STATEMENT)).await?;
             }
-            open.rows(&insert(id + 1), STATEMENT).await?;
-            open.rows("commit", STATEMENT).await?;
+            log.timed(open.rows(&insert(id + 1), STATEMENT)).await?;
+            log.timed(open.rows("commit", STATEMENT)).await?;
             vec![id, id + 1]
         }
     };
-    *session = Some(open).filter(|_| kind != ApplicationKind::Reconnect);
+    *session = Some((open, prepared)).filter(|_| kind != ApplicationKind::Reconnect);
     Ok(rows)
 }

@@ -18,7 +18,7 @@ pub const STATEMENT: Duration = Duration::from_secs(50);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 
-/// The applications of these tests, one of each habit at each address.
+/// The applications of these tests, one of each kind at each address.
 struct PooledClients(Applications);
 
 impl PooledClients {
