@@ -145,8 +145,10 @@ async fn obey(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()
             commands::maintenance::reload(&open(&members.cluster).await?, members, *role, force).await
         }
         CtlCommand::Reinit { members, from_leader, wait, force } => {
-            commands::maintenance::reinit(&open(&members.cluster).await?, members, *from_leader, *wait, force)
-                .await
+            let access = open(&members.cluster).await?;
+            let done = commands::maintenance::reinit(&access, members, *from_leader, *wait, force).await;
+            commands::list_rows::note_result(&access).await;
+            done
         }
         CtlCommand::Pause(wanted) => {
             commands::pause::set(&open(&wanted.cluster.cluster).await?, true, wanted).await

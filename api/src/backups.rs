@@ -32,6 +32,9 @@ pub struct BackupCatalog {
     /// With `backup.from_replica`, on a replica: what the leader must know to read a backup from it.
     #[serde(default)]
     pub replica_files: Option<ReplicaFiles>,
+    /// Why the leader does not read the repository, if the settings are the cause.
+    #[serde(default)]
+    pub why_unread: Option<String>,
     /// The last error; empty if the last action succeeded.
     pub error: String,
 }
@@ -39,7 +42,26 @@ pub struct BackupCatalog {
 /// A drill is late this long after its time, in seconds. The alert `DrillLate` uses the same.
 const DRILL_LATE: u64 = 12 * 3600;
 
+/// The answer if the settings have no section `backup`.
+pub const NOT_SET_UP: &str = "there are no backups: set backup.repository with matriarchctl edit-config";
+
+/// What to do after a verification has found a damage.
+pub const AFTER_DAMAGE: &str = "make a new backup (matriarchctl backup run), repair or expire the damaged one, and run matriarchctl backup verify";
+
 impl BackupCatalog {
+    /// Says what the last verification has found, if anything.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        let problems = &self.verified.as_ref().filter(|found| !found.problems.is_empty())?.problems;
+        Some(format!("the repository is damaged: {}", problems.join("; ")))
+    }
+
+    /// Returns true if the last verification has found a damaged file of this backup.
+    #[must_use]
+    pub fn is_damaged(&self, backup: &BackupEntry) -> bool {
+        self.verified.as_ref().is_some_and(|found| found.names(backup))
+    }
+
     /// Says how late the drill is, if that is an alarm. `now` is in seconds since 1970.
     #[must_use]
     pub fn late_drill(&self, now: u64) -> Option<String> {
@@ -151,6 +173,36 @@ pub struct BackupVerification {
     pub at: u64,
     /// The damaged files and missing segments; empty if all is well.
     pub problems: Vec<String>,
+    /// The gaps in the archive. One before the newest backup is no problem, but limits the restores.
+    #[serde(default)]
+    pub gaps: Vec<ArchiveGap>,
+}
+
+impl BackupVerification {
+    /// Returns true if a problem names this backup, or the full backup that it needs.
+    #[must_use]
+    pub fn names(&self, backup: &BackupEntry) -> bool {
+        let is_separator = |letter: char| !letter.is_alphanumeric() && !"-_".contains(letter);
+        let mut words = self.problems.iter().flat_map(|problem| problem.split(is_separator));
+        words.any(|word| {
+            word == backup.label || Some(word) == backup.label.split_once('_').map(|(full, _)| full)
+        })
+    }
+}
+
+/// A WAL segment that the archive lacks. No restore passes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveGap {
+    /// The first missing segment after that backup.
+    pub segment: String,
+    /// The last backup before it.
+    pub after: String,
+}
+
+impl std::fmt::Display for ArchiveGap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the WAL segment {} is missing in the archive, and no restore passes it", self.segment)
+    }
 }
 
 /// The result of a restore drill.

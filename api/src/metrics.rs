@@ -247,15 +247,19 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     guard(page, status);
 }
 
-/// How far a standby is behind its upstream server. The time is 0 if it has replayed everything,
-/// because an idle leader sends no new commits.
-fn lag(page: &mut MetricsPage, status: &NodeStatus) {
+/// Returns how far a standby is behind its upstream server, in bytes and seconds. The time is 0 if it
+/// has replayed everything, because an idle leader sends no new commits.
+pub(crate) fn replay_lag(status: &NodeStatus) -> Option<(u64, f64)> {
     let position = status.postgres.server.as_ref().map(|server| &server.position);
-    let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return };
+    let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return None };
     // A standby that does not stream hears no position from its upstream server. The store has one.
     let bytes = upstream.or(status.store.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
     let committed = replayed_at.as_ref().map(|(_, at)| wall_clock::epoch(wall_clock::now()) - at);
-    let seconds = committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0);
+    Some((bytes, committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0)))
+}
+
+fn lag(page: &mut MetricsPage, status: &NodeStatus) {
+    let Some((bytes, seconds)) = replay_lag(status) else { return };
     page.gauge("matriarch_replication_lag_bytes", "WAL that this standby has not replayed yet.", bytes);
     page.gauge(
         "matriarch_replication_lag_seconds",

@@ -78,6 +78,7 @@ fn answer(route: &Route, bodies: &EndpointBodies, code: u16) -> Value {
     let text = |kind: &str| json!({kind: {"schema": {"type": "string"}}});
     let content = match bodies.answer {
         "" => return answer,
+        _ if code == 400 && route.endpoint == Endpoint::Why => text("text/plain"),
         _ if code >= 400 && !bodies.also_errors => text("text/html"),
         "text" if route.endpoint == Endpoint::Metrics => text("text/plain"),
         "text" => text("text/html"),

@@ -12,14 +12,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::backups::BackupCatalog;
+use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::json_format::{JsonObject, array, quoted};
 use crate::status::{NodeStatus, Retrying, WalPosition};
-use crate::{documents, health, wall_clock};
+use crate::{documents, health, metrics, wall_clock};
 
 /// The other members are asked at most once in this time, however many pages are open.
 const PAUSE: Duration = Duration::from_secs(5);
+/// The same while the leader does not serve clients yet. That usually ends at once.
+const SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for the answer of a member.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A day, in seconds.
@@ -36,11 +38,13 @@ pub(crate) const REPORT_FIELDS: &[(&str, &str, &str)] = &[
     ("obstacles", "{string|null}", "What keeps each member from leading; null if there is nothing."),
     ("retrying", "[Retrying]", "What it has tried for more than a minute without success."),
     ("writable", "boolean", "Its PostgreSQL takes writes."),
+    ("untested", "string", "Why clients must not use this new primary yet; empty if they may."),
     ("failsafe", "boolean", "It leads without the store."),
     ("warnings", "[string]", "What else a person should look at, and what to do."),
     ("connections", "[integer]", "Client connections in use, and possible; both 0 if they are not known."),
     ("disks", "{number}", "The used part of each disk, from 0 to 1, by a directory on it."),
     ("slots", "{integer}", "WAL that each replication slot keeps, in bytes."),
+    ("inactive_slots", "[string]", "Slots that have no reader."),
     ("logical_slots", "[string]", "Logical slots whose readers could go on if it led."),
     ("backups", "Backups|null", "The last three backups; null if it does not lead, or backups are off."),
 ];
@@ -72,6 +76,8 @@ pub struct MemberReport {
     pub retrying: Vec<Retrying>,
     /// True if its PostgreSQL takes writes.
     pub writable: bool,
+    /// Why clients must not use this new primary yet; empty if they may.
+    pub untested: String,
     /// True if it leads without the store.
     pub failsafe: bool,
     /// What else a person should look at, and what to do.
@@ -82,6 +88,8 @@ pub struct MemberReport {
     pub disks: BTreeMap<String, f64>,
     /// WAL that each replication slot keeps, in bytes.
     pub slots: BTreeMap<String, u64>,
+    /// Slots that have no reader.
+    pub inactive_slots: Vec<String>,
     /// Logical slots whose readers could go on if it led.
     pub logical_slots: Vec<String>,
     /// The last backups. `None` if this member does not lead, or backups are off.
@@ -93,7 +101,8 @@ impl MemberReport {
     #[must_use]
     pub fn of(status: &NodeStatus, now: Moment) -> Self {
         let (read, known) = (&status.postgres.statistics, &status.backups);
-        let backups = (known.read_at.is_some() || !known.error.is_empty()).then(|| {
+        let waits = known.why_unread.as_ref().is_some_and(|why| why != NOT_SET_UP);
+        let backups = (known.read_at.is_some() || !known.error.is_empty() || waits).then(|| {
             let mut last = BackupCatalog::clone(known);
             last.backups.drain(..last.backups.len().saturating_sub(BACKUPS));
             last
@@ -105,11 +114,13 @@ impl MemberReport {
             obstacles: obstacles.collect(),
             retrying: status.retrying.clone(),
             writable: status.postgres.writable,
+            untested: status.postgres.untested.clone(),
             failsafe: health::failsafe_is_active(status, now),
             warnings: warnings(status),
             connections: (read.connections, read.connections_max),
             disks: read.disks.clone(),
             slots: read.slots.clone(),
+            inactive_slots: read.inactive_slots.clone(),
             logical_slots: status.replication.logical_slots.clone().unwrap_or_default(),
             backups,
         }
@@ -160,6 +171,11 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         list.push(format!(
             "The replay of WAL on {name} is paused. See the page: A replica is behind, or gone."
         ));
+    } else if metrics::replay_lag(status).is_some_and(|(bytes, seconds)| bytes > 100_000_000 || seconds > 5.0)
+    {
+        list.push(format!(
+            "{name} is more than 5 s or 100 MB behind the leader. See the page: A replica is behind, or gone."
+        ));
     }
     if read.approvals > 0 {
         list.push(format!(
@@ -176,7 +192,9 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
             "The certificate {path} on {name} {when}. Replace it, and run matriarchctl reload."
         ));
     }
-    if !status.backups.error.is_empty() {
+    if let Some(damage) = status.backups.damage() {
+        list.push(format!("The last verification of the backups says that {damage}: {AFTER_DAMAGE}."));
+    } else if !status.backups.error.is_empty() {
         list.push(format!("The last work on the backups failed on {name}: {}", status.backups.error));
     }
     list
@@ -214,17 +232,26 @@ impl ReportCache {
             let url = format!("{}/report", member.api_url.as_deref()?.trim_end_matches("/patroni"));
             Some(async move { (name, client.ask("GET", &url, None, TIMEOUT).await) })
         });
-        let mut others = OtherMembers::default();
+        let (mut others, mut pause) = (OtherMembers::default(), PAUSE);
+        let is_primary = |name: &NodeName| {
+            view.leader.as_ref().is_some_and(|leader| leader.name == *name)
+                && view.members.get(name).is_some_and(|member| member.role != "standby_leader")
+        };
         for (name, answer) in join_all(asked).await {
             match answer {
                 Ok(answer) => {
                     let report = answer.json().and_then(|json| MemberReport::read(&json, name.as_str()));
+                    if is_primary(name)
+                        && report.as_ref().is_some_and(|told| !told.writable || !told.untested.is_empty())
+                    {
+                        pause = SHORT_PAUSE;
+                    }
                     others.reports.extend(report.map(|report| report.json()));
                 }
                 Err(_) => others.silent.push(name.clone()),
             }
         }
-        *last = (Moment::now() + PAUSE, epoch, others.clone());
+        *last = (Moment::now() + pause, epoch, others.clone());
         others
     }
 }

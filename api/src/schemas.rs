@@ -308,6 +308,7 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
             ("copy", "RestoredCopy|null", "A copy of an earlier state, for people to read."),
             ("source", "BackupSource|null", "With backup.from_replica: the source of the last backup."),
             ("replica_files", "object|null", "On a replica: where the leader finds its files."),
+            ("why_unread", "string|null", "Why the settings keep the leader from reading the repository."),
             ("error", "string", "The last error; empty if there was none."),
         ],
     ),
@@ -346,6 +347,7 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
         &[
             ("at", "integer", "When it ended."),
             ("problems", "[string]", "Damaged files and missing segments."),
+            ("gaps", "[object]", "Each missing WAL segment (segment), and the backup before it (after)."),
         ],
     ),
     (

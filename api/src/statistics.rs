@@ -20,6 +20,8 @@ pub struct Statistics {
     pub unarchived_bytes: u64,
     /// WAL that each replication slot keeps, in bytes.
     pub slots: BTreeMap<String, u64>,
+    /// The slots that have no reader now.
+    pub inactive_slots: Vec<String>,
     /// Live and dead rows of each database.
     pub rows: BTreeMap<String, (u64, u64)>,
     /// The used part of each disk, from 0 to 1, by a directory on it.

@@ -119,6 +119,7 @@ impl SimStore {
             return view.clone();
         }
         let view = Arc::new(ClusterView {
+            last_restore: None,
             revision: Revision(self.revision),
             initialize: self.records.initialize,
             founder: self.records.claim.clone(),

@@ -36,6 +36,8 @@ pub enum Obstacle {
         /// The cluster's.
         cluster: Timeline,
     },
+    /// It still has the data that a restore of the cluster has replaced on this member.
+    BeforeRestore(String),
     /// Another member is on a later timeline, so its history is longer.
     LaterTimeline {
         /// Who.
@@ -116,6 +118,10 @@ impl fmt::Display for Obstacle {
             Self::Lag { bytes, limit } => {
                 write!(f, "it lacks {bytes} bytes of WAL, maximum_lag_on_failover is {limit}")
             }
+            Self::BeforeRestore(member) => write!(
+                f,
+                "it still has the data from before the restore on {member}; if that host is lost for good, name this member with matriarchctl failover, and restore again"
+            ),
             Self::OldTimeline { own, cluster } => {
                 write!(f, "its timeline {own} is older than the cluster's {cluster} (check_timeline)")
             }

@@ -27,8 +27,9 @@ pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
 pub use moment::{Moment, spoken};
 pub use records::{
-    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, Leader, Member,
-    MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision, StatusRecord, SyncState, Versioned,
+    ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, LastRestore, Leader,
+    Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision, StatusRecord, SyncState,
+    Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;

@@ -55,6 +55,20 @@ pub struct ClusterView {
     /// The records of failsafe mode.
     #[serde(flatten)]
     pub failsafe: FailsafeRecords,
+    /// The last restore that has replaced the data of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_restore: Option<LastRestore>,
+}
+
+/// A restore of the cluster to another time, or its undo.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRestore {
+    /// The leader at that time. Its quarantine has the data that were replaced.
+    pub member: String,
+    /// When those data were last in use, in seconds since 1970.
+    pub at: u64,
+    /// Their timeline.
+    pub replaced: Timeline,
 }
 
 /// The last timeline that a leader claimed.

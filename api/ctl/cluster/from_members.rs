@@ -69,6 +69,8 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
         let own = |key: &str| said.as_ref().and_then(|said| said.get("patroni")?.get(key));
         let copying = own("copying").filter(|_| member.state == "creating replica");
         member.copying = copying.and_then(Value::as_str).map(str::to_owned);
+        member.is_second_primary = !member.leads()
+            && said.as_ref().and_then(|said| said.get("role")).is_some_and(|role| role == "primary");
         member.retrying = retrying::read(own("retrying"));
     });
     join_all(asked).await;

@@ -60,6 +60,8 @@ pub struct ListedMember {
     pub copying: Option<String>,
     /// Actions that fail repeatedly. Only the member itself knows this.
     pub retrying: Vec<Retrying>,
+    /// True if it says itself that it is a primary, although it is not the leader.
+    pub is_second_primary: bool,
     /// The disk space of old data directories, in bytes.
     pub old_data: u64,
 }
@@ -251,6 +253,7 @@ fn entry(name: &str, member: &Member, role: &str, leads: bool, optime: Lsn) -> L
             position: place(member.wal.xlog_location),
         },
         copying: None,
+        is_second_primary: false,
         old_data: member.data_dir.old_data,
         retrying: Vec::new(),
     }
@@ -296,6 +299,7 @@ fn entry_from_json(member: &Value) -> ListedMember {
             .unwrap_or_default(),
         wal: ListedWal { receive: place("receive_"), replay: place("replay_"), position: place("") },
         copying: None,
+        is_second_primary: false,
         old_data: 0,
         retrying: Vec::new(),
     }

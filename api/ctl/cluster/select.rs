@@ -83,6 +83,9 @@ pub fn named<'a>(
     for ListedMember { name, role, .. } in others {
         note(format!("{name} has not the role that was asked for, it is {role}: left out"));
     }
+    if meant.is_empty() && role == RoleArg::Replica {
+        bail!("none of the named members is a replica, so nothing was changed; see matriarchctl list");
+    }
     if meant.is_empty() {
         bail!("none of the named members has this role, so nothing was changed; see matriarchctl list");
     }

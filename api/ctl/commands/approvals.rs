@@ -15,7 +15,7 @@ use crate::cluster::select;
 use crate::cluster::settings::CtlSettings;
 use crate::commands::maintenance::FailureCount;
 use crate::output::prompt::{TYPE, confirm, note, prompt, say};
-use crate::output::{Cell, OutputFormat, OutputTable};
+use crate::output::{Cell, OutputFormat, OutputTable, report};
 
 /// Timeout of a member.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub enum ApprovalsCommand {
         #[arg(short, long, value_enum, default_value = "pretty")]
         format: OutputFormat,
     },
-    /// Request an action, which stays valid for one hour: unprotect (switch off the deletion
+    /// Request an action, which another user must approve within 15 minutes: unprotect (switch off the deletion
     /// protection of the member's data directory), lose (let reinit move this directory into the
     /// quarantine, although it may hold the only copy of acknowledged commits) or forget (switch
     /// off the protection of the cluster's records)
@@ -95,14 +95,17 @@ pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) ->
     if text(&request, "takes") == "confirm" {
         return agree(access, member, ticket, &ForceArg { force: false }).await;
     }
-    say(format!(
-        "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
-        text(&request, "act"),
-        text(&request, "until"),
-        access.cluster(),
-        member.name,
-        ticket.get(..8).unwrap_or(ticket)
-    ))
+    report::tell(
+        || request.clone(),
+        format!(
+            "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
+            text(&request, "act"),
+            text(&request, "until"),
+            access.cluster(),
+            member.name,
+            ticket.get(..8).unwrap_or(ticket)
+        ),
+    )
 }
 
 async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {

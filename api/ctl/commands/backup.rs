@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use api::backups::{BackupCatalog, BackupEntry, DrillResult, RestoredCopy};
+use api::backups::{AFTER_DAMAGE, BackupCatalog, BackupEntry, BackupVerification, DrillResult, RestoredCopy};
 use clap::Subcommand;
 use http::Method;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::members::{self, MemberList};
 use crate::cluster::select;
 use crate::output::prompt::{note, say};
-use crate::output::{Cell, OutputFormat, OutputTable, time};
+use crate::output::{Cell, OutputFormat, OutputTable, report, time};
 
 /// Time limit for one answer of the leader.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -89,12 +89,16 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     match verb {
         BackupCommand::List { format, .. } => {
-            list(access, &read(access, leader).await?, *format)?;
+            list(access, &catalogue(access, leader).await?, *format)?;
             if *format != OutputFormat::Pretty {
                 return Ok(());
             }
             for (member, copy) in copies(access, &seen.member_list).await {
-                say(format!("{} has a copy of {}: {}.", member.name, copy.target, use_of(&copy)))?;
+                let (name, target) = (&member.name, &copy.target);
+                match copy.problem.lines().next().filter(|_| !copy.is_left) {
+                    Some(problem) => say(format!("The last restore on {name}, to {target}: {problem}."))?,
+                    None => say(format!("{name} has a copy of {target}: {}.", use_of(&copy)))?,
+                }
             }
             Ok(())
         }
@@ -103,11 +107,13 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             let done = run(access, leader, work).await?;
             let made = done.backups.last().context("the leader shows no backup")?;
             let source = done.source.as_ref().map(|source| format!(", {source}")).unwrap_or_default();
-            say(format!("{} is complete: {} in the repository{source}", made.label, size(made.stored)))
+            let text = format!("{} is complete: {} in the repository{source}", made.label, size(made.stored));
+            report::tell(|| json!(made), text)
         }
         BackupCommand::Verify { .. } => {
-            run(access, leader, "verify").await?;
-            say("all files of the repository are well")
+            let verified = run(access, leader, "verify").await?.verified;
+            verified.iter().try_for_each(say_gaps)?;
+            report::tell(|| json!(verified), "all files of the repository are well")
         }
         BackupCommand::Drill { .. } => {
             let drill = run(access, leader, "drill").await?.drill.context("the leader shows no drill")?;
@@ -117,7 +123,7 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             if !drill.problems.is_empty() {
                 bail!("the drill failed: {}", drill.problems.join("; "));
             }
-            say(format!("the drill has {}", outcome(&drill)))
+            report::tell(|| json!(drill), format!("the drill has {}", outcome(&drill)))
         }
         BackupCommand::Discard { .. } => {
             let copies = copies(access, &seen.member_list).await;
@@ -149,6 +155,28 @@ pub(super) async fn read(
         .context("the leader answered no list of backups: it runs Patroni, or an older version")
 }
 
+/// Reads the backups. A new leader needs a moment to read the catalogue, and knows none until then.
+async fn catalogue(access: &ClusterAccess, leader: &members::ListedMember) -> anyhow::Result<BackupCatalog> {
+    for _ in 0..TRIES {
+        let state = read(access, leader).await?;
+        if state.read_at.is_some() || state.why_unread.is_some() {
+            return Ok(state);
+        }
+        if !state.error.is_empty() {
+            bail!("{} cannot read the backups: {}", leader.name, state.error);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    bail!("{} has not read the backups yet: run matriarchctl backup check", leader.name)
+}
+
+/// Says which times cannot be restored.
+fn say_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
+    verified.gaps.iter().try_for_each(|gap| {
+        say(format!("After the backup {}, {gap}. Later times need a later backup.", gap.after))
+    })
+}
+
 /// Asks a member to begin some work. A new leader needs a moment to read the catalogue.
 pub(super) async fn begin(
     access: &ClusterAccess,
@@ -172,7 +200,7 @@ pub(super) async fn begin(
 
 /// Returns the members that have a copy of an earlier state. It stays where it was made, also after a
 /// failover.
-async fn copies<'a>(
+pub(super) async fn copies<'a>(
     access: &ClusterAccess,
     member_list: &'a MemberList,
 ) -> Vec<(&'a members::ListedMember, RestoredCopy)> {
@@ -270,6 +298,9 @@ async fn run(
                     bail!("{} is not the leader any more: the work was ended", leader.name)
                 }
                 None if state.error.is_empty() => return Ok(state),
+                None if state.damage().as_ref() == Some(&state.error) => {
+                    bail!("{}: {AFTER_DAMAGE}", state.error)
+                }
                 None => bail!("{}", state.error),
             }
         }
@@ -282,7 +313,8 @@ async fn run(
 fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> anyhow::Result<()> {
     let columns = ["Backup", "Kind", "Began", "Took", "Database", "Stored", "Problem"];
     let mut columns = columns.map(str::to_owned).to_vec();
-    let mut rows: Vec<Vec<Cell>> = state.backups.iter().map(|entry| row(entry, format)).collect();
+    let mut rows: Vec<Vec<Cell>> =
+        state.backups.iter().map(|entry| row(entry, state.is_damaged(entry), format)).collect();
     if format != OutputFormat::Pretty {
         // A table has these times in sentences below it.
         columns.extend(["Restores from", "Restores to", "Verified"].map(str::to_owned));
@@ -297,6 +329,9 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
     say(OutputTable { title, columns, rows, sparse: false }.write(format, "\t"))?;
     if format != OutputFormat::Pretty {
         return Ok(());
+    }
+    if let Some(why) = &state.why_unread {
+        return say(format!("The leader says: {why}."));
     }
     match (state.backups.first(), state.archived_at) {
         (Some(first), Some(last)) => {
@@ -325,17 +360,21 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             problems => problems.join("; "),
         };
         say(format!("Verified at {}: {found}.", at(verified.at)))?;
+        say_gaps(verified)?;
     }
     if let Some(drill) = &state.drill {
         say(format!("The drill of {} has {}.", at(drill.ended), outcome(drill)))?;
     }
-    if !state.error.is_empty() {
+    if state.damage().is_some() {
+        say(format!("What to do: {AFTER_DAMAGE}."))?;
+    }
+    if !state.error.is_empty() && state.damage().as_ref() != Some(&state.error) {
         say(format!("The last work failed: {}", state.error))?;
     }
     Ok(())
 }
 
-fn row(entry: &BackupEntry, format: OutputFormat) -> Vec<Cell> {
+fn row(entry: &BackupEntry, is_damaged: bool, format: OutputFormat) -> Vec<Cell> {
     let took = entry.stop.saturating_sub(entry.start);
     let number = |value: u64| Cell::Number(i64::try_from(value).unwrap_or(i64::MAX));
     let is_table = format == OutputFormat::Pretty;
@@ -347,11 +386,15 @@ fn row(entry: &BackupEntry, format: OutputFormat) -> Vec<Cell> {
         if is_table { Cell::text(format!("{took} s")) } else { number(took) },
         bytes(entry.size),
         bytes(entry.stored),
-        Cell::text(if entry.has_errors { "pages with a wrong checksum" } else { "" }),
+        Cell::text(match (is_damaged, entry.has_errors) {
+            (true, _) => "damaged",
+            (false, true) => "pages with a wrong checksum",
+            (false, false) => "",
+        }),
     ]
 }
 
-fn at(seconds: u64) -> String {
+pub(super) fn at(seconds: u64) -> String {
     let time = jiff::Timestamp::from_second(i64::try_from(seconds).unwrap_or(i64::MAX));
     time.map(|time| time::local(&time.to_string())).unwrap_or_default()
 }

@@ -151,10 +151,22 @@ pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[Str
     say("")?;
     let access = ClusterAccess::open(settings, Some(cluster)).await?;
     let seen = access.look().await?;
-    let mut silent = 0;
+    let (mut silent, mut found) = (0, serde_json::Map::new());
     for member in select::named(&seen.member_list, cluster, names, RoleArg::Any)? {
         match ask(&access, member, "patroni").await {
-            Ok(body) => say(format!("{}: {}", member.name, versions(&body)))?,
+            Ok(body) => {
+                let keys = [
+                    ("matriarch", "/patroni/matriarch"),
+                    ("patroni", "/patroni/version"),
+                    ("postgres", "/server_version"),
+                ];
+                found.insert(
+                    member.name.clone(),
+                    keys.iter().map(|(key, path)| (*key, body.pointer(path).cloned())).collect(),
+                );
+                let text = format!("{}: {}", member.name, versions(&body));
+                report::tell(|| json!({"matriarchctl": own, "members": found}), text)?;
+            }
             Err(error) => {
                 silent += 1;
                 say(format!("{}: failed to get version: {error:#}", member.name))?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::cluster::ClusterAccess;
 use crate::cluster::members::{ListedMember, LsnAndLag, MemberList};
 use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{report, retrying};
@@ -49,6 +50,16 @@ pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: Lis
 /// If standard output is closed.
 pub fn show(member_list: &MemberList, cluster: &str, format: OutputFormat) -> anyhow::Result<()> {
     report::tell(|| rows(member_list, cluster), write(member_list, cluster, false, ListLayout::Rows(format)))
+}
+
+/// Makes the members as they are now the result of a command with `-f json`.
+pub async fn note_result(access: &ClusterAccess) {
+    if report::is_on()
+        && let Ok(seen) = access.look().await
+    {
+        // Nothing is printed yet, so this cannot fail.
+        let _ = show(&seen.member_list, access.cluster(), OutputFormat::Pretty);
+    }
 }
 
 /// Returns the members as in `list -f json`.
@@ -236,6 +247,9 @@ fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
 fn notes(member_list: &MemberList) -> String {
     let mut text = String::new();
     for member in &member_list.members {
+        if member.is_second_primary {
+            text.push_str(&format!("\n {} runs as a primary, but it is not the leader", member.name));
+        }
         for one in &member.retrying {
             text.push_str(&format!("\n {} {}", member.name, retrying::line(one)));
         }

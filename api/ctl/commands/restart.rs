@@ -87,7 +87,10 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
     let is_whole = members.len() > 1 && members.len() == seen.member_list.members.len();
     let is_plain = at.is_none() && version.is_empty() && !seen.modes.pause && !seen.modes.standby_cluster;
     let hands_over = is_whole && is_plain && !leader_first;
-    restart_each(access, &members, Value::Object(content), force && at.is_some(), hands_over).await
+    let done =
+        restart_each(access, &members, Value::Object(content), force && at.is_some(), hands_over).await;
+    crate::commands::list_rows::note_result(access).await;
+    done
 }
 
 /// Returns true if the restart lowers a limit that replicas may not have below the primary's. Then

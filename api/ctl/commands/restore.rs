@@ -22,6 +22,8 @@ use crate::output::time;
 const EXCHANGE: Duration = Duration::from_secs(3600);
 /// Time limit for the promotion after that.
 const PROMOTION: Duration = Duration::from_secs(600);
+/// Time to wait for the first replica after that. The rewind of a large one takes longer.
+const FOLLOWING: Duration = Duration::from_secs(30);
 /// Time limit for one answer.
 const ANSWER: Duration = Duration::from_secs(10);
 
@@ -39,7 +41,10 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
         let copy = readable_copy(access, leader).await?;
         copy.reached.unwrap_or(copy.target)
     } else {
-        "the last restore".to_owned()
+        let last = access.view().await?.last_restore;
+        // The leader checks if it has the data of that restore.
+        let known = last.map(|last| format!(" ({}, on {})", backup::at(last.at), last.member));
+        format!("the last restore{}", known.unwrap_or_default())
     };
     let question = format!(
         "All changes since {since} leave the cluster on all members, and clients are disconnected. {} keeps them in \
@@ -59,7 +64,17 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
     tokio::time::timeout(PROMOTION, promoted(access, leader))
         .await
         .with_context(|| format!("{} does not take writes yet: see matriarchctl why", leader.name))?;
-    say(format!("{} takes writes again. The other members follow it: see matriarchctl list", leader.name))?;
+    say(format!("{} is the primary again.", leader.name))?;
+    if seen.member_list.members.len() > 1 {
+        note("waiting for a replica: until one has the restored data, there is no automatic failover");
+        match tokio::time::timeout(FOLLOWING, first_replica(access)).await {
+            Ok(name) => say(format!("{name} follows it. For the other members, see matriarchctl list"))?,
+            Err(_) => say(
+                "No replica has the restored data yet. Until then there is no automatic failover, and synchronous \
+                 commits may wait: see matriarchctl list",
+            )?,
+        }
+    }
     say(format!(
         "The data that were in use until now are in the quarantine of {}. To bring them back: matriarchctl restore --undo",
         leader.name
@@ -76,15 +91,43 @@ async fn promoted(access: &ClusterAccess, leader: &members::ListedMember) {
     }
 }
 
+/// Waits until a replica streams the restored data. Returns its name.
+async fn first_replica(access: &ClusterAccess) -> String {
+    loop {
+        if let Ok(view) = access.view().await
+            && let Some(restore) = &view.last_restore
+            && let Some((name, _)) = view.members.iter().find(|(_, member)| {
+                member.wal.replication_state.as_deref() == Some("streaming")
+                    && member.wal.timeline > Some(restore.replaced)
+            })
+        {
+            return name.to_string();
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
 /// Returns the copy of the leader.
 async fn readable_copy(
     access: &ClusterAccess,
     leader: &members::ListedMember,
 ) -> anyhow::Result<RestoredCopy> {
     let copy = backup::read(access, leader).await?.copy.filter(|copy| copy.socket.is_some());
-    copy.with_context(|| {
-        format!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
-    })
+    if let Some(copy) = copy {
+        return Ok(copy);
+    }
+    let seen = access.look().await?;
+    let copies = backup::copies(access, &seen.member_list).await;
+    match copies.iter().find(|(_, copy)| copy.socket.is_some()) {
+        Some((member, _)) => bail!(
+            "the copy is on {0}, which does not lead any more: switch over to {0}, or run matriarchctl backup discard \
+             and restore again",
+            member.name
+        ),
+        None => {
+            bail!("{} has no copy that can be read: run matriarchctl restore --to TIME first", leader.name)
+        }
+    }
 }
 
 /// Restores a copy or moves it, waits until it can be read, and prints how to use it.

@@ -27,7 +27,7 @@ Results are on standard output; questions and progress on standard error.
 |---|---|
 | 0 | What was asked for has happened. |
 | 1 | It has not happened, or it is not known if it has. The last line on standard error says why, and what to do. |
-| 2 | The command line is wrong. Nothing was done. |
+| 2 | A command or an option is unknown, or an argument is missing. Nothing was done. A wrong value ends with 1. |
 
 ## Output for programs
 
@@ -40,6 +40,10 @@ for each row. Its keys are the columns of the table. If it fails, it prints noth
 | `result` | what the command returns, such as the settings or the members; `null` if there is nothing |
 | `messages` | the lines that it prints otherwise |
 | `error` | why it failed, and what to do; otherwise `null` |
+
+Some output is that of `patronictl`. `list` prints one array for each cluster and each round of `--watch`, and the line of
+`--timestamp` before it. A cluster that is not in the store has no rows. `query` with several statements prints the last
+result, with all values as text.
 
 Questions are still asked, on standard error. Add `--force` where a command has it.
 ";

@@ -10,6 +10,14 @@ const DEADLINE = 8000;
 const PAUSE_OF_APPROVALS = 60000;
 
 const ENDED = "Your login is not valid any more. Nothing was changed. Log in again.";
+const CANNOT_WRITE = "See the page: The application cannot write.";
+// What each action does after its approval.
+const APPROVED = {
+  unprotect: "For one hour, this data directory can be replaced, for example by reinit.",
+  lose: "For one hour, reinit may move this data directory into the quarantine, although it may have the only copy of confirmed commits.",
+  forget: "The records of this cluster can then be removed from the store.",
+  purge: "This entry of the quarantine is deleted at once. It cannot be brought back.",
+};
 
 let login = null;
 let overview = null;
@@ -73,6 +81,7 @@ const ROLES = {
   sync_standby: "replica (synchronous)", quorum_standby: "replica (quorum)",
 };
 const time = seconds => new Date(seconds * 1000).toLocaleString();
+const minute = seconds => new Date(seconds * 1000).toLocaleString([], { dateStyle: "short", timeStyle: "short" });
 const members = () => overview?.cluster?.members ?? [];
 const reportOf = name => overview.reports.find(report => report.name === name);
 const isSilent = member => overview.silent.includes(member.name);
@@ -80,6 +89,14 @@ const isSilent = member => overview.silent.includes(member.name);
 const follows = member => ["streaming", "in archive recovery"].includes(member.state) && !isSilent(member);
 const secondPrimaries = () => overview.reports.filter(report =>
   report.writable && overview.store_answers && members().some(member => leads(member) && member.name !== report.name));
+const isReadOnly = member => member.role === "leader" && reportOf(member.name)?.writable === false;
+
+// The role from the store, unless the member itself says something else.
+function roleOf(member) {
+  if (isReadOnly(member)) return overview.store_answers ? "leader, takes no writes" : "former leader, takes no writes";
+  if (!leads(member) && reportOf(member.name)?.writable) return "PRIMARY, but not the leader";
+  return ROLES[member.role] ?? member.role;
+}
 
 // The address of a member's page. The store may hold any text, so only http and https are accepted.
 function pageOf(member) {
@@ -103,18 +120,18 @@ function obstacleOf(member) {
 function memberCells(member) {
   const report = reportOf(member.name);
   const obstacle = isSilent(member) ? undefined : obstacleOf(member);
-  const canLead = leads(member) ? "It is the leader." : obstacle === null ? "Yes" : obstacle ? `No: ${obstacle}` : "Unknown";
+  const canLead = leads(member) ? `It ${overview.store_answers ? "is" : "was"} the leader.` : obstacle === null ? "Yes" : obstacle ? `No: ${obstacle}` : "Unknown";
   const disk = Math.max(...Object.values(report?.disks ?? {}));
   const [used, possible] = report?.connections ?? [];
   const state = isSilent(member) ? "does not answer" : member.state + (member.pending_restart ? ", must be restarted" : "");
   const lag = typeof member.replay_lag === "number" ? member.replay_lag : member.lag;
   return {
     name: member.name, isHere: member.name === overview.name, page: pageOf(member), leads: leads(member),
-    role: ROLES[member.role] ?? member.role,
+    role: roleOf(member),
     cells: [
       ["State", state, leads(member) ? !isWell(member) || isSilent(member) : !follows(member)],
       ["Timeline", String(member.timeline ?? "unknown")],
-      ["Lag", leads(member) ? "none" : size(lag)],
+      ["Lag", leads(member) ? "none" : size(lag), !leads(member) && lag > 100e6],
       ["Disk", disk >= 0 ? `${Math.round(disk * 100)} % full` : "unknown", disk > 0.8],
       ["Connections", possible ? `${used} of ${possible}` : "unknown", used > possible * 0.8],
       ["Can lead", canLead, typeof obstacle === "string" && !leads(member)],
@@ -146,17 +163,21 @@ function summary(needsAttention) {
   const [well, all] = [others.filter(follows).length, others.length + overview.missing.length];
   const replicas = all ? ` ${well} of ${all} replicas follow it.` : " There are no replicas.";
   if (!overview.store_answers) {
-    const writer = overview.reports.find(report => report.writable && report.failsafe);
-    const writes = writer ? `${writer.name} goes on taking writes in failsafe mode.` : "The roles below are old.";
+    const writer = overview.reports.find(report => report.writable);
+    const writes = writer?.failsafe ? `${writer.name} goes on taking writes in failsafe mode.` :
+      `${writer ? `${writer.name} still` : "No member that answers"} takes writes. The roles below are old.`;
     return ["bad", `This member cannot reach the store. ${writes} See the page: The store is gone.`];
   }
-  if (!leader) return ["bad", "There is no leader: the cluster takes no writes. See the page: The application cannot write."];
+  if (!leader) return ["bad", `There is no leader: the cluster takes no writes. ${CANNOT_WRITE}`];
   const [second] = secondPrimaries();
   if (second) {
     return ["bad", `${second.name} takes writes, but ${leader.name} is the leader. See the page: Two servers say that they are the primary.`];
   }
-  if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer.`];
-  if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}.`];
+  if (isSilent(leader)) return ["bad", `${leader.name} is the leader, but it does not answer. If its host is gone, a replica takes over. ${CANNOT_WRITE}`];
+  if (!isWell(leader)) return ["bad", `${leader.name} is the leader, but its PostgreSQL is ${leader.state}. ${CANNOT_WRITE}`];
+  if (isReadOnly(leader)) return ["bad", `${leader.name} is the leader, but it takes no writes. ${CANNOT_WRITE}`];
+  const untested = reportOf(leader.name)?.untested;
+  if (untested) return ["bad", `${leader.name} is the new primary, but clients must wait: ${untested}.`];
   const verb = leader.role === "leader" ? "is the primary and takes writes." : "leads this standby cluster. It takes no writes.";
   return [well < all || needsAttention ? "warn" : "good", `${leader.name} ${verb}${replicas}`];
 }
@@ -167,10 +188,14 @@ function attention() {
   for (const name of overview.missing) list.push(`${name} is gone: start matriarch on its host. See the page: A replica is behind, or gone.`);
   for (const name of overview.silent) list.push(`${name} does not answer: start matriarch on its host, or correct the network to its REST port.`);
   for (const { name, retrying, warnings } of overview.reports) {
-    list.push(...retrying.map(one => `${name} has tried since ${time(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
+    list.push(...retrying.map(one => `${name} has tried since ${minute(one.since)} to ${one.what}: ${one.cause}. ${one.way_out}`), ...warnings);
   }
   for (const member of members()) {
     if (member.pending_restart) list.push(`${member.name} must be restarted to use its new settings.`);
+  }
+  const replicas = members().filter(member => !leads(member));
+  if (replicas.length && overview.store_answers && replicas.every(member => typeof obstacleOf(member) === "string")) {
+    list.push("No replica can take over now. See the page: It did not fail over. Why not?");
   }
   const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best replica"} is planned for ${planned.at}.`);
@@ -201,14 +226,15 @@ function slotRows(leader) {
   return Object.entries(leader?.slots ?? {}).map(([name, kept]) => {
     const ready = overview.reports.filter(report => report !== leader && report.logical_slots.includes(name));
     const logical = `logical; a copy is ready on ${ready.map(report => report.name).join(", ") || "no replica"}`;
-    return { Slot: name, Kind: leader.logical_slots.includes(name) ? logical : "physical", "WAL kept": size(kept) };
+    const unread = leader.inactive_slots?.includes(name) ? "; it has no reader" : "";
+    return { Slot: name, Kind: leader.logical_slots.includes(name) ? logical : "physical", "WAL kept": size(kept) + unread };
   });
 }
 
 function showBackups(leader) {
   const known = leader?.backups;
   const rows = (known?.backups ?? []).map(one => ({ Finished: time(one.stop), Kind: one.kind, Size: size(one.size) }));
-  const none = known ? "There is no backup yet." : "matriarch makes no backups of this cluster.";
+  const none = known ? `There is no backup yet${known.why_unread ? `: ${known.why_unread}` : ""}.` : "matriarch makes no backups of this cluster.";
   table("backup", rows.reverse(), leader ? none : "Only a leader that answers knows the backups.");
   const { verified, drill } = known ?? {};
   fill("backup-notes", [
@@ -238,7 +264,8 @@ function show() {
   table("history", historyRows(), "The leader has never changed.");
   table("slot", slotRows(leader), leader ? "None. They are read once a minute." : "Only a leader that answers knows the slots.");
   showBackups(leader);
-  showActions([...actions(), ...approvals.list.map(approval)]);
+  const mayApprove = one => one.takes === "confirm" || login?.role === "approve";
+  showActions([...actions(), ...approvals.list.filter(mayApprove).map(approval)]);
 }
 
 async function update() {
@@ -292,7 +319,7 @@ function approval({ ticket, act, place, object, takes, by }) {
   const needsWords = takes === "confirm";
   return {
     name: `Approve: ${act} ${object}`, method: "POST", path: "approvals/agree", body: { ticket, act, place, object }, needsWords,
-    text: `${by} asked for this. It is done at once.${needsWords ? " Type the three words from the log of this member." : ""}`,
+    text: `${by} asked for this. ${APPROVED[act] ?? "It is done at once."}${needsWords ? " Type the three words from the log of this member." : ""}`,
   };
 }
 
@@ -301,7 +328,9 @@ function showActions(list) {
   const box = byId("actions");
   const keyOf = action => `${action.name} ${action.body.ticket ?? ""}`;
   for (const old of [...box.children]) {
-    if (!list.some(action => keyOf(action) === old.dataset.key)) old.remove();
+    if (list.some(action => keyOf(action) === old.dataset.key)) continue;
+    if (old === document.activeElement) byId("login-name").focus();
+    old.remove();
   }
   list.forEach((action, index) => {
     const key = keyOf(action);
@@ -335,14 +364,17 @@ async function run(action) {
       method: action.method, authorize: true, body: JSON.stringify(action.body),
       headers: { "Content-Type": "application/json" }, signal: AbortSignal.timeout(120000),
     });
-    const text = (await answer.text()).replace(/<[^>]*>/g, " ").trim();
+    const isJson = answer.headers.get("Content-Type")?.includes("json");
+    const text = isJson ? (await answer.json()).outcome ?? "" : (await answer.text()).replace(/<[^>]*>/g, " ").trim();
     if (answer.status === 401) logOut(ENDED);
-    else byId("answer").textContent = `${action.name}: ${answer.ok ? "done" : "refused"}. ${action.path === "config" ? "" : text}`;
+    else byId("answer").textContent = `${action.name}: ${answer.ok ? "done" : "refused"}. ${text}`;
   } catch (error) {
     byId("answer").textContent = `${action.name}: no answer (${error.message}). Look at the members before you try again.`;
   }
   approvals.due = 0;
   await refresh();
+  // The button may be gone.
+  if (login && document.activeElement === document.body) byId("login-name").focus();
 }
 
 function logOut(text) {
@@ -368,6 +400,7 @@ byId("login").addEventListener("submit", async event => {
     if (!answer.ok) return logOut(`The login was refused: ${answer.status === 401 ? "wrong user or password" : (await answer.text()).trim()}.`);
     const user = await answer.json();
     if (user.role === "read") return logOut(`${user.name} has the role read: this user can only look.`);
+    login.role = user.role;
     byId("login-name").textContent = `You are ${user.name ?? byId("user").value}, with the role ${user.role}.`;
     byId("login").hidden = true;
     byId("operate").hidden = false;

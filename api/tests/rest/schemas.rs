@@ -164,7 +164,7 @@ fn the_schemas_are_those_of_the_documents() {
         backups: vec![backup],
         source: Some(BackupSource { member: "n1".to_owned(), why_leader: Some("x".to_owned()) }),
         running: Some(RunningBackupWork { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
-        verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()] }),
+        verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()], gaps: Vec::new() }),
         drill: Some(DrillResult::default()),
         copy: Some(RestoredCopy::default()),
         ..BackupCatalog::default()

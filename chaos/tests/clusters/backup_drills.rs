@@ -109,6 +109,34 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     assert!(metric(second, "matriarch_last_good_drill_time").await > 0.0);
 }
 
+/// A damage is told until a verification passes. A restore takes an older backup meanwhile. The book says
+/// how to remove the damaged one.
+#[tokio::test]
+async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    let older = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    let made: Value =
+        serde_json::from_str(done(&cluster, &["backup", "run", "-f", "json"]).await.lines().next().unwrap())
+            .unwrap();
+    let label = made["result"]["label"].as_str().unwrap();
+    std::fs::remove_file(repository.join("backup/demo").join(label).join("pg_data/base/1/1259.lz4")).unwrap();
+    refused(&cluster, VERIFY, "repair or expire the damaged one").await;
+    done(&cluster, &["backup", "check"]).await;
+    assert!(doctor(&cluster, leader).contains("the repository is damaged"));
+    let list = done(&cluster, &["backup", "list"]).await;
+    let marked: Vec<&str> = list.lines().filter(|line| line.contains("| damaged")).collect();
+    assert!(matches!(marked[..], [row] if row.contains(label)), "{list}");
+    assert!(done(&cluster, &["restore", "--to", "latest"]).await.contains(&older));
+
+    done(&cluster, &["backup", "run"]).await;
+    crate::backup_restores::pgbackrest(leader, &["expire", &format!("--set={label}")]);
+    done(&cluster, VERIFY).await;
+    assert!(!doctor(&cluster, leader).contains("damaged"));
+}
+
 /// Each damage is made in the repository, named, and repaired again.
 #[tokio::test]
 async fn damaged_backups_are_found_and_named() {
@@ -141,7 +169,10 @@ async fn damaged_backups_are_found_and_named() {
     let lost = shell(&repository, &format!("ls archive/demo/*/*/* | grep -A 1 {kept}- | tail -n 1"));
     shell(&repository, &format!("mv {lost} saved"));
     refused(&cluster, DRILL, &format!("ends in the segment {kept}, or the next segment is missing")).await;
+    let name = &lost.rsplit('/').next().unwrap()[..24];
+    refused(&cluster, VERIFY, &format!("{name} is missing in the archive")).await;
     shell(&repository, &format!("mv saved {lost}"));
+    done(&cluster, VERIFY).await;
 
     shell(
         &backup,

@@ -7,6 +7,7 @@ use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use dcs::Moment;
 use serde_json::json;
 
+use crate::backup_drills::change_settings;
 use crate::backups::{
     PATIENCE, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
     size_of_run, start_with, with_backups,
@@ -129,6 +130,7 @@ async fn a_dropped_table_is_read_from_a_copy() {
         (&["--to", "2999-01-01"], "the latest time that works is"),
         (&["--to", "FF/0"], "the latest LSN that works is"),
         (&["--to", "2026-12-24 17:45 EST"], "add its offset"),
+        (&["--to", "point:never made"], "was not found: check its name"),
         (&["--backup", "yesterday"], "there is no backup yesterday"),
         (&["--to", "latest", "--into", into], "is not empty"),
         (&["--to", "latest", "--into", data.to_str().unwrap()], "inside the data directory"),
@@ -195,8 +197,49 @@ async fn a_restore_and_its_undo_outlive_the_daemon() {
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
 }
 
+/// The leader dies after `--accept`, before the replica has the restored data. A failover would bring
+/// the replaced data back. Later, `--undo` is refused on a member that has only those of an earlier restore.
+#[tokio::test]
+async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
+    let (cluster, _) = with_backups().await;
+    let (first, replicas) = cluster.roles().await.unwrap();
+    let second = replicas[0];
+    has_backup(&cluster, first).await;
+    change_settings(&cluster, second, json!({"maximum_lag_on_failover": 1 << 30})).await;
+    done(&cluster, &["restore", "--to", "latest"]).await;
+    first.sql("create table bad ()").await.unwrap();
+    cluster.wait_answer(second, "select count(*) from bad", "0", PATIENCE).await.unwrap();
+    let replaced = first.timeline().await.unwrap();
+    second.kill();
+    assert_eq!(first.send("POST", "/backups", &json!({"work": "accept"})).await.unwrap().status, 200);
+    let published = until(PATIENCE, "the new timeline in the history", async || {
+        Ok((first.get("/history").await?.json().as_array().map_or(0, Vec::len) >= replaced as usize)
+            .then_some(()))
+    });
+    cluster.explain(published.await).unwrap();
+    first.kill();
+    second.start().unwrap();
+    cluster.wait_log(second, "it still has the data from before the restore on", PATIENCE).await.unwrap();
+    first.start().unwrap();
+    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, first.name);
+    cluster.wait_answer(second, "select to_regclass('bad') is null", "t", PATIENCE).await.unwrap();
+
+    let hand_over = async |from: &ClusterNode| {
+        cluster.switch_over(from, &json!({"leader": from.name})).await.unwrap();
+        has_backup(&cluster, cluster.wait_healthy(PATIENCE).await.unwrap()).await;
+    };
+    hand_over(first).await;
+    done(&cluster, &["restore", "--to", "latest"]).await;
+    let text = done(&cluster, &["restore", "--accept", "--force"]).await;
+    assert!(text.contains(&format!("{} follows it", first.name)), "{text}");
+    hand_over(second).await;
+    refused(&cluster, &["restore", "--undo"], &format!(", on {})", second.name)).await;
+    refused(&cluster, &["restore", "--undo", "--force"], &format!("switch over to {}", second.name)).await;
+    assert_eq!(first.cell("select to_regclass('bad') is null").await.unwrap(), "t");
+}
+
 /// Runs pgBackRest with the settings of this node, as the user of Postgres.
-fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
+pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
     let mut command = std::process::Command::new("pgbackrest");
     command.arg(format!("--config={}", config::pgbackrest_file(&node.data()).display())).arg("--stanza=demo");
     RunAs::choose().unwrap().apply(command.args(arguments).current_dir("/"));

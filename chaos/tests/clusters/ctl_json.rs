@@ -115,6 +115,10 @@ async fn every_command_prints_json() {
         }
         let keys: Vec<&String> = told.as_object().unwrap().keys().collect();
         assert_eq!(keys, ["error", "messages", "ok", "result"], "{what}");
+        assert!(
+            *name != "version" || told["result"]["members"][&replica.name]["postgres"].is_u64(),
+            "{what}"
+        );
         assert_eq!(told["ok"], *status == 0, "{what}");
         assert_eq!(told["error"].is_null(), *status == 0, "{what}");
     }

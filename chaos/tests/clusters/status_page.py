@@ -113,7 +113,7 @@ with sync_playwright() as playwright:
     expect(page.get_by_role("button", name="Pause"), "a new button takes the focus from none").to_be_focused()
     done(page, "Pause", "NO replica takes over")
     expect(page.locator("#waiting")).to_contain_text("The cluster is paused")
-    done(page, "Approve: unprotect", "alice asked for this.")
+    done(page, "Approve: unprotect", "alice asked for this. For one hour, this data directory can be replaced")
 
     ask("write HTML into the store")
     expect(page.locator("#member-rows")).to_contain_text("<img src=x onerror=alert(1)>")

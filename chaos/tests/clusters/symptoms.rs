@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
+use crate::backup_drills::change_settings;
 use crate::status_page::browser;
 
 const PAGE: &str = include_str!("../../../docs/src/operate/symptoms.md");
@@ -137,6 +138,14 @@ async fn no_writes_then_why(person: &mut OnCall<'_>) {
     person.sees(replica, &format!("The replay of WAL on {} is paused", old.name)).await;
     person.runs(old, "sudo -u postgres psql -c \"select pg_wal_replay_resume()\"", "").await;
     person.cluster.wait_answer(old, "select min(id) from orders", "-1", PATIENCE).await.unwrap();
+    // A lock stops the replay. It is not paused.
+    old.sql("alter system set max_standby_streaming_delay = -1").await.unwrap();
+    old.sql("select pg_reload_conf()").await.unwrap();
+    let reader = SqlSession::open(old.postgres, PATIENCE).await.unwrap();
+    reader.rows("begin; select from orders", PATIENCE).await.unwrap();
+    leader.sql("begin; lock orders; insert into orders values (0); commit").await.unwrap();
+    person.sees(replica, &format!("{} is more than 5 s or 100 MB behind", old.name)).await;
+    drop(reader);
     person.runs(old, "matriarchctl reinit CLUSTER NODE --wait", "").await;
 }
 
@@ -146,7 +155,8 @@ async fn two_primaries(person: &mut OnCall<'_>) {
     second.sql("select pg_promote()").await.unwrap();
     second.sql("insert into orders values (-2)").await.unwrap();
     person.sees(leader, &format!("{} takes writes, but {} is the leader", second.name, leader.name)).await;
-    person.runs(leader, LIST, "Maintenance mode: on").await;
+    let list = person.runs(leader, LIST, &format!("{} runs as a primary", second.name)).await;
+    assert!(list.contains("Maintenance mode: on"), "{list}");
     person.runs(leader, RESUME, "").await;
     assert_eq!(person.cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
     person.runs(second, "matriarchctl quarantine list", &second.name).await;
@@ -203,6 +213,30 @@ async fn store_gone(person: &mut OnCall<'_>) {
     person.plays("systemctl start etcd");
     etcd.start_member(0).unwrap();
     person.sees(replica, "is the primary and takes writes. 2 of 2 replicas").await;
+
+    // Without the store and without a majority, the leader stops taking writes.
+    etcd.signal(Signal::KILL);
+    let others = person.cluster.others(leader);
+    others.iter().for_each(|node| node.kill());
+    person.sees(leader, "No member that answers takes writes").await;
+    person.sees(leader, "former leader, takes no writes").await;
+    etcd.start_member(0).unwrap();
+    others.iter().for_each(|node| node.start().unwrap());
+}
+
+/// While the smoke test of a new primary runs, the page does not say that all is well.
+async fn smoke_test_runs(person: &mut OnCall<'_>) {
+    let (old, new, third) = person.reads("The application cannot write").await;
+    let ready = person.cluster.dir().join("ready");
+    let command = format!("sh -c 'until test -e {}; do sleep 0.1; done'", ready.display());
+    let test = json!({"matriarch": {"smoke_test": {"command": command, "timeout": 120}}});
+    change_settings(person.cluster, new, test).await;
+    let (cluster, request) = (person.cluster, json!({"leader": old.name, "candidate": new.name}));
+    let looks = async {
+        person.sees(third, &format!("{} is the new primary, but clients must wait", new.name)).await;
+        std::fs::write(&ready, "").unwrap();
+    };
+    tokio::join!(cluster.switch_over(old, &request), looks).0.unwrap();
 }
 
 async fn table_dropped(person: &mut OnCall<'_>) {
@@ -222,6 +256,10 @@ async fn table_dropped(person: &mut OnCall<'_>) {
     process::run(shell, PATIENCE).await.unwrap();
     assert_eq!(leader.cell("select max(id) from orders").await.unwrap(), "42");
     person.runs(replica, "matriarchctl backup discard", "").await;
+    let drill = json!({"drill": {"max_size": "1MB"}});
+    change_settings(person.cluster, leader, drill).await;
+    person.cluster.matriarchctl(&["backup", "drill"]).await.unwrap();
+    person.sees(replica, "drill.max_size is 1 MB").await;
 }
 
 async fn connections_exhausted(person: &mut OnCall<'_>) {
@@ -306,6 +344,7 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     no_writes_then_why(&mut person).await;
     two_primaries(&mut person).await;
     store_gone(&mut person).await;
+    smoke_test_runs(&mut person).await;
     connections_exhausted(&mut person).await;
     no_failover(&mut person).await;
     disk_fills(&mut person).await;

@@ -64,6 +64,14 @@ fn position_obstacle(
     timeline: Option<Timeline>,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
+    // A promotion of this member would undo the restore, and lose all commits since.
+    if let (Some(restore), Some(own)) = (&view.last_restore, timeline)
+        && !ignore_lag
+        && own <= restore.replaced
+        && restore.replaced < view.timeline()
+    {
+        return Some(Obstacle::BeforeRestore(restore.member.clone()));
+    }
     let limit = seen.settings.failover.maximum_lag;
     let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
     if !ignore_lag && bytes > limit {

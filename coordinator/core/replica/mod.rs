@@ -247,6 +247,11 @@ fn compare(
 ) -> Option<Decision> {
     let epoch = view.leader.as_ref()?.epoch;
     let key = Some((name.clone(), epoch));
+    // After a restore of the cluster, the leader has a new timeline in the same epoch.
+    let streams = running.standby.as_ref().is_some_and(|standby| standby.streaming);
+    if view.last_restore.is_some() && !streams && history::history_of(seen, view, name).is_none() {
+        memory.replica.same_history = None;
+    }
     if memory.replica.same_history == key || !history::leader_takes_writes(view, name) {
         return None;
     }

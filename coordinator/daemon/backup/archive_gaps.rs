@@ -1,17 +1,18 @@
 //! Closes gaps in the archive after a promotion. A restore cannot pass them. There are two kinds:
 //! segments that the old primary has not archived, and timeline numbers that were never used.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::backups::BackupEntry;
+use api::backups::{ArchiveGap, BackupEntry};
 use config::BackupConfig;
 use dcs::Timeline;
 
-use super::tool::SHORT;
+use super::tool::{BackupTool, SHORT};
 use crate::jobs::archive;
 use crate::jobs::point_in_time::Ancestry;
 use crate::postgres::{Paths, controldata, files, off_loop, promote, waldump};
@@ -57,6 +58,43 @@ pub(super) async fn fill(
     let oldest = backups.iter().map(|entry| entry.timeline).min().unwrap_or(present.timeline);
     archive.histories(oldest, present.timeline).await?;
     Ok(lost)
+}
+
+/// Returns the first missing segment after each backup. `pgbackrest verify` does not report one that
+/// lies outside of a backup (findings/pgbackrest-verify-misses-gap.sh).
+///
+/// # Errors
+/// If the archive cannot be listed.
+pub(super) async fn find(
+    paths: &Paths,
+    tool: &BackupTool,
+    present: &Ancestry,
+    backups: &[BackupEntry],
+) -> anyhow::Result<Vec<ArchiveGap>> {
+    let BackupTool::PgBackRest(tool) = tool else { return Ok(Vec::new()) };
+    let size = controldata::read(paths).await?.wal_segment_size.max(1);
+    Ok(gaps(&tool.segments().await?, present, backups, size))
+}
+
+fn gaps(
+    archived: &BTreeSet<String>,
+    present: &Ancestry,
+    backups: &[BackupEntry],
+    size: u64,
+) -> Vec<ArchiveGap> {
+    let name = |number: u64| segment_name(present, number, size);
+    // Segments of timelines that the cluster has left do not count.
+    let numbers = archived
+        .iter()
+        .filter_map(|found| waldump::segment_number(found, size).filter(|number| name(*number) == *found));
+    let last = numbers.max().unwrap_or_default();
+    let usable: Vec<&BackupEntry> = backups.iter().filter(|entry| present.contains(entry)).collect();
+    let ends = usable.iter().skip(1).map(|next| next.lsn / size).chain([last]);
+    let first_missing = |(backup, end): (&&BackupEntry, u64)| {
+        let segment = (backup.lsn / size..end.min(last)).map(name).find(|name| !archived.contains(name))?;
+        Some(ArchiveGap { segment, after: backup.label.clone() })
+    };
+    usable.iter().zip(ends).filter_map(first_missing).collect()
 }
 
 /// Returns the name under which a recovery along these timelines reads a segment.
@@ -150,6 +188,30 @@ impl WalArchive<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_gap_is_a_missing_segment_on_the_timelines_of_the_cluster() {
+        const SIZE: u64 = 16 << 20;
+        let present = Ancestry { timeline: 3, switches: vec![(1, 4 * SIZE + 9)] };
+        let backup = |label: &str, timeline, number: u64| BackupEntry {
+            label: label.to_owned(),
+            timeline,
+            lsn: number * SIZE + 1,
+            ..BackupEntry::default()
+        };
+        let backups = [backup("old", 1, 2), backup("left", 2, 5), backup("new", 3, 6)];
+        let all = [(1, 2), (1, 3), (1, 9), (2, 12), (3, 4), (3, 5), (3, 6), (3, 7), (3, 8)];
+        let without = |lost: (u32, u64)| {
+            let kept = all.iter().filter(|one| **one != lost);
+            let archived = kept.map(|(line, number)| waldump::segment_name(Timeline(*line), *number, SIZE));
+            let found = gaps(&archived.collect(), &present, &backups, SIZE);
+            found.iter().map(|gap| format!("{} {}", gap.after, &gap.segment[23..])).collect::<String>()
+        };
+        assert_eq!(
+            [(1, 9), (1, 3), (3, 4), (3, 7), (3, 8)].map(without),
+            ["", "old 3", "old 4", "new 7", ""]
+        );
+    }
 
     #[test]
     fn a_segment_belongs_to_the_timeline_on_which_it_ends() {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::backups::{BackupEntry, BackupVerification, RunningBackupWork};
+use api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupWork};
 use config::BackupConfig;
 use dcs::Timeline;
 use jiff::ZonedDateTime;
@@ -29,8 +29,17 @@ const SOON: Duration = Duration::from_secs(2);
 const ARCHIVE: &str = "archive the WAL";
 const GAPS: &str = "close the gaps in the archive after a promotion";
 const DRILL: &str = "pass the restore drill";
+const VERIFY: &str = "pass the verification of the backups";
 /// All of them.
-pub(super) const RETRIED: [&str; 3] = [ARCHIVE, GAPS, DRILL];
+pub(super) const RETRIED: [&str; 4] = [ARCHIVE, GAPS, DRILL, VERIFY];
+
+/// The obstacle that ends without an operator.
+const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
+
+/// A verification has found a damage. It is told until a later verification finds none.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct DamagedRepository(String);
 
 /// What the leader knows beside the catalogue.
 #[derive(Debug, Clone, Default)]
@@ -57,7 +66,11 @@ impl LeaderWork<'_> {
     /// the time until the next look.
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
-        if let Some(why) = obstacle(self.context).await? {
+        let obstacle = obstacle(self.context).await?;
+        change(self.state, |state| {
+            state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned)
+        });
+        if let Some(why) = obstacle {
             ensure!(requested.is_none(), why);
             // A pending restart is shown by `matriarchctl list`.
             return Ok(SOON);
@@ -66,27 +79,22 @@ impl LeaderWork<'_> {
         let known = self.state.borrow().clone();
         let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
         let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
-        let Some(work) = work.or_else(scheduled) else {
-            // A damage is told until a later verification finds none.
-            let problems = known.verified.as_ref().map(|found| found.problems.join("; ")).unwrap_or_default();
-            ensure!(problems.is_empty(), "the repository is damaged: {problems}");
-            return Ok(PAUSE);
-        };
+        let Some(work) = work.or_else(scheduled) else { return Ok(PAUSE) };
         let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
         change(self.state, |state| state.running = Some(running));
-        let problems = self.perform(&tool, work, &timelines).await?;
+        self.perform(&tool, work, &timelines).await?;
         self.read(&tool).await?;
-        ensure!(problems.is_empty(), "the repository is damaged: {}", problems.join("; "));
-        Ok(PAUSE)
+        let damage = self.state.borrow().damage().filter(|_| work == BackupWork::Verify);
+        damage.map_or(Ok(PAUSE), |damage| Err(DamagedRepository(damage).into()))
     }
 
-    /// Does the work. Returns what a verification has found.
+    /// Does the work.
     async fn perform(
         &self,
         tool: &BackupTool,
         work: BackupWork,
         timelines: &ClusterTimelines,
-    ) -> anyhow::Result<Vec<String>> {
+    ) -> anyhow::Result<()> {
         let progress = |percent| {
             change(self.state, |state| {
                 state.running.iter_mut().for_each(|running| running.percent = Some(percent));
@@ -105,10 +113,16 @@ impl LeaderWork<'_> {
             }
             BackupWork::Check => tool.check().await?,
             BackupWork::Verify => {
-                let problems = tool.verify().await?;
-                let verified = BackupVerification { at: now(), problems: problems.clone() };
-                change(self.state, |state| state.verified = Some(verified));
-                return Ok(problems);
+                let mut problems = tool.verify().await?;
+                let (paths, backups) = (&self.context.settings.paths, self.state.borrow().backups.clone());
+                let gaps = archive_gaps::find(paths, tool, &timelines.present, &backups).await?;
+                // An older gap cannot be closed any more, and the newest backup does not need its WAL.
+                let newest = backups.last().map(|newest| &newest.label);
+                problems
+                    .extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
+                change(self.state, |state| {
+                    state.verified = Some(BackupVerification { at: now(), problems, gaps })
+                });
             }
             BackupWork::Drill => {
                 let backups = self.state.borrow().backups.clone();
@@ -127,7 +141,7 @@ impl LeaderWork<'_> {
                 });
             }
         }
-        Ok(Vec::new())
+        Ok(())
     }
 
     /// Reads the last results, the catalogue, the timelines and the state of the archiver. Closes the
@@ -142,6 +156,7 @@ impl LeaderWork<'_> {
         let late = state.borrow().late_drill(now());
         let way_out =
             "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
+        self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
         self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(late), way_out);
 
         let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
@@ -209,11 +224,14 @@ impl LeaderWork<'_> {
     }
 
     /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
-    /// cluster has left, or the archive has a gap after it.
+    /// cluster has left, it is damaged, or the archive has a gap after it.
     fn needs_backup(&self, present: &Ancestry) -> bool {
         let gap_at = self.knowledge.borrow().gap_at;
         let state = self.state.borrow();
-        state.backups.last().is_some_and(|newest| !present.contains(newest) || gap_at > Some(newest.stop))
+        let Some(newest) = state.backups.last() else { return false };
+        let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
+        let has_gap = gap_at > Some(newest.stop) || gaps.any(|gap| gap.after == newest.label);
+        !present.contains(newest) || has_gap || state.is_damaged(newest)
     }
 }
 
@@ -247,6 +265,6 @@ async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> 
         Some([Some(recovers), Some(mode)]) if recovers == "f" => {
             (mode == "off").then_some("archive_mode is off: restart Postgres first (matriarchctl restart)")
         }
-        _ => Some("Postgres does not take writes yet: try again in a minute"),
+        _ => Some(READ_ONLY),
     })
 }

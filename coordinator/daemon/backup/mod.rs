@@ -20,7 +20,7 @@ mod tool;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::backups::{BackupCatalog, RestoreRequest, RestoredCopy, RunningBackupWork};
+use api::backups::{BackupCatalog, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork};
 use api::command::CommandReply;
 use config::BackupConfig;
 use dcs::{Moment, Timeline};
@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 use crate::jobs::JobContext;
 use crate::log::retries::Retries;
 use crate::settings::Settings;
-use leader::{ArchiveKnowledge, LeaderWork};
+use leader::{ArchiveKnowledge, DamagedRepository, LeaderWork};
 use repository::WrongRepository;
 use restored_copy::{CopyOrder, CopyStopped, ServedCopy};
 use target::ClusterTimelines;
@@ -190,7 +190,10 @@ impl BackupWorker {
             ));
         }
         let asked = (wanted.to.as_deref(), wanted.backup.as_deref());
-        let plan = target::plan(asked, &known.backups, &timelines, now())
+        // A damaged backup is used only if no other one leads to the target.
+        let whole: Vec<_> = known.backups.iter().filter(|entry| !known.is_damaged(entry)).cloned().collect();
+        let plan = target::plan(asked, &whole, &timelines, now())
+            .or_else(|_| target::plan(asked, &known.backups, &timelines, now()))
             .map_err(|why| CommandReply::text(400, why))?;
         let source = leader::source(context, &timelines.present)
             .map_err(|why| CommandReply::text(503, why.to_string()))?;
@@ -299,8 +302,14 @@ impl BackupWorker {
         let (retries, requested) = (retries.clone(), self.requested.take());
         let Some(backup) = backup.clone().filter(|_| leads) else {
             let replica_files = from_replica::offer(&context.settings);
+            let why_unread = backup.is_none().then(|| NOT_SET_UP.to_owned());
             change(&self.state, |state| {
-                *state = BackupCatalog { copy: state.copy.take(), replica_files, ..BackupCatalog::default() }
+                *state = BackupCatalog {
+                    copy: state.copy.take(),
+                    replica_files,
+                    why_unread,
+                    ..BackupCatalog::default()
+                }
             });
             self.knowledge.send_replace(ArchiveKnowledge::default());
             self.working.spawn(stand_by(context, backup, retries));
@@ -373,7 +382,10 @@ async fn lead(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
         Err(error) => {
             tracing::error!("backups: {why}");
             let way_out = "run matriarchctl backup check after the repair";
-            if error.is::<WrongRepository>() {
+            if error.is::<DamagedRepository>() {
+                // The result of the verification has its own entry in the list.
+                succeeded(retries);
+            } else if error.is::<WrongRepository>() {
                 // Only a person can end this, so it is told before the next try.
                 retries.state(REPOSITORY, Some(why), way_out);
             } else {

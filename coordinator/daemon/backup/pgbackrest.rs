@@ -1,5 +1,6 @@
 //! Runs pgBackRest: writes its settings, reads its catalogue, starts its commands.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -215,7 +216,7 @@ impl PgBackRest {
             Some(found) => found,
             None => {
                 let known = known.as_ref().map_err(|error| {
-                    anyhow!("{} is empty, and it is not known if it had backups: {error:#}", self.repository)
+                    anyhow!("{} is empty on this host: mount its volume ({error:#})", self.repository)
                 })?;
                 known.check(&self.repository, None)?;
                 self.command("stanza-create").succeed(SHORT).await.context("preparing the repository")?;
@@ -281,6 +282,28 @@ impl PgBackRest {
             .args(["--delta", "--target-timeline=current"])
             .arg(format!("--tablespace-map-all={}", tablespaces.display()));
         succeeded(&watched(program, progress).await?, "the restore")
+    }
+
+    /// Returns the names of the WAL segments in the archive.
+    pub(super) async fn segments(&self) -> anyhow::Result<BTreeSet<String>> {
+        let list = async |path: &str| {
+            let listed = self.command("repo-ls").args(["--repo=1", path]).run(SHORT).await?;
+            succeeded(&listed, "listing the archive")?;
+            let is_name = |line: &&str| !line.contains(' ');
+            anyhow::Ok(listed.text().lines().filter(is_name).map(str::to_owned).collect::<Vec<_>>())
+        };
+        // Each major upgrade begins a folder, such as `15-1`. Its folders have 256 segments each.
+        let archive = format!("archive/{}", self.stanza);
+        let number = |name: &String| name.split_once('-')?.1.parse::<u32>().ok();
+        let newest =
+            list(&archive).await?.into_iter().filter(|name| number(name).is_some()).max_by_key(number);
+        let Some(newest) = newest else { return Ok(BTreeSet::new()) };
+        let mut segments = BTreeSet::new();
+        for folder in list(&format!("{archive}/{newest}")).await?.iter().filter(|name| !name.contains('.')) {
+            let files = list(&format!("{archive}/{newest}/{folder}")).await?;
+            segments.extend(files.iter().filter_map(|file| Some(file.split_once('-')?.0.to_owned())));
+        }
+        Ok(segments)
     }
 
     /// Reads all files of the repository. Returns the damaged ones.

@@ -239,7 +239,11 @@ impl ServedCopy {
         let address = &self.server.address;
         tokio::select! {
             ended = &mut server => {
-                bail!("the copy did not reach {}: {}", self.copy.target, scratch::why_ended(&ended?.errors()))
+                let (target, why) = (&self.copy.target, scratch::why_ended(&ended?.errors()));
+                if target.starts_with("point:") && why.starts_with(scratch::END_OF_ARCHIVE) {
+                    bail!("the restore point {target} was not found: check its name. The search has ended, because {why}")
+                }
+                bail!("the copy did not reach {target}: {why}")
             }
             reached = self.server.reached() => {
                 let (user, copy) = (address.login.user.clone(), self.copy.clone());

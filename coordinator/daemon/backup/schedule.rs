@@ -95,7 +95,11 @@ mod tests {
         assert_eq!(due(&backup, &known, &at("02:00:00")), Some(BackupWork::Full));
         known.backups.push(entry("full", "2026-12-24T02:00:05Z"));
         assert_eq!(due(&backup, &known, &at("05:00:00")), Some(BackupWork::Verify));
-        known.verified = Some(BackupVerification { at: known.backups[1].start + 4 * 3600, problems: vec![] });
+        known.verified = Some(BackupVerification {
+            at: known.backups[1].start + 4 * 3600,
+            problems: vec![],
+            gaps: vec![],
+        });
         assert_eq!(due(&backup, &known, &at("06:00:00")), Some(BackupWork::Incremental));
         known.backups.push(entry("incr", "2026-12-24T06:00:01Z"));
         assert_eq!(due(&backup, &known, &at("06:01:00")), None);

@@ -22,6 +22,8 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{ConnectTarget, Paths, controldata, files, off_loop, promote};
 use crate::settings::{Settings, login};
 
+/// Begins the reason if a recovery has replayed all WAL, and has not reached its target.
+pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
 /// Time to wait for processes of the copy to end.
 const STOP: Duration = Duration::from_secs(30);
 /// Time between two looks at the recovery.
@@ -256,9 +258,7 @@ pub(super) fn why_ended(log: &str) -> String {
         (None, Some(last))
             if fatal.contains("recovery ended before") || fatal.contains("WAL ends before") =>
         {
-            format!(
-                "the WAL in the archive ends in the segment {last}, or the next segment is missing ({fatal})"
-            )
+            format!("{END_OF_ARCHIVE} in the segment {last}, or the next segment is missing ({fatal})")
         }
         (None, None) => format!(
             "the archive lacks the first WAL segment of the backup, or Postgres cannot start ({fatal})"

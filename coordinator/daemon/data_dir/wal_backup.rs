@@ -12,6 +12,7 @@ use crate::data_dir::{DataDirError, files, purge};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::files::{sync_file_systems, write};
 use crate::postgres::unfinished::UnfinishedWork;
+use crate::postgres::waldump::segment_number;
 use crate::postgres::{Paths, Stopped};
 
 /// Proof that the WAL from a position on, the control file and the history files were copied
@@ -168,16 +169,6 @@ fn without_gap(mut numbers: Vec<u64>, first: Option<u64>) -> io::Result<()> {
     Err(io::Error::other(format!(
         "a segment is missing{from}, there are only {numbers:X?}: make a new copy with matriarchctl reinit"
     )))
-}
-
-/// Returns the segment number from the file name, or `None` for other files.
-fn segment_number(name: &str, size: u64) -> Option<u64> {
-    let hex = |range| u64::from_str_radix(name.get(range)?, 16).ok();
-    if name.len() != 24 {
-        return None;
-    }
-    hex(0..8)?;
-    Some(hex(8..16)? * (0x1_0000_0000 / size).max(1) + hex(16..24)?)
 }
 
 /// Returns true if the segment contains its own WAL. A recycled segment still has its old address

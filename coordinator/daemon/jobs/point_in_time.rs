@@ -78,6 +78,9 @@ impl Ancestry {
 /// A restore of the cluster. The archive alone does not say which timeline was in use at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastRestore {
+    /// The leader at that time.
+    #[serde(default)]
+    pub member: String,
     /// The timeline until then.
     pub before: Ancestry,
     /// The last time that can be restored on it, in seconds since 1970.
@@ -124,7 +127,11 @@ fn former(settings: &Settings) -> PathBuf {
 
 /// Returns the name of the quarantine entry with the data from before the last restore. A daemon that
 /// died during the exchange has not noted it, so a newer entry wins. The names begin with their time.
-async fn former_entry(settings: &Settings) -> anyhow::Result<String> {
+///
+/// # Errors
+/// If the last restore was on another member. An entry here is then from an earlier one.
+async fn former_entry(context: &JobContext) -> anyhow::Result<String> {
+    let settings = &context.settings;
     let (file, quarantine) = (former(settings), settings.node.matriarch.quarantine_dir.clone());
     let newest = off_loop(move || {
         let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
@@ -132,7 +139,21 @@ async fn former_entry(settings: &Settings) -> anyhow::Result<String> {
         let names = names.filter(|name| name.ends_with(restore::BEFORE_RESTORE));
         Ok(names.chain(std::fs::read_to_string(&file).ok()).max())
     });
-    newest.await?.context("this member has no data from before a restore")
+    let newest = newest.await?;
+    let restores = past_restores(&context.dcs).await?;
+    let last = restores.iter().rfind(|restore| restore.resumed > 0);
+    if let Some(last) = last.filter(|last| last.member != settings.node.name.as_str()) {
+        let time = jiff::Timestamp::from_second(last.stopped.cast_signed())?;
+        // A newer entry is from a restore during which the daemon died.
+        ensure!(
+            newest > Some(time.strftime("%Y%m%dt%H%M%S").to_string()),
+            "the last restore was on {0}, so the data from before it are there: switch over to {0}, or run \
+             matriarchctl restore --to '{1}'",
+            last.member,
+            time.strftime("%Y-%m-%d %H:%M:%S+00")
+        );
+    }
+    newest.context("there is no restore to undo: this member has no data from before one")
 }
 
 /// Returns true if a restore has put these data in place, and they have not led or followed since.
@@ -185,7 +206,7 @@ async fn exchange(
     off_loop(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other)).await?;
     let entry = match with {
         Replacement::Copy(stopped) => admit(context, stopped.clone()).await?,
-        Replacement::Former => folder(context, &former_entry(settings).await?)?,
+        Replacement::Former => folder(context, &former_entry(context).await?)?,
     };
     let (paths, there) = (settings.paths.clone(), entry.clone());
     off_loop(move || {
@@ -235,7 +256,7 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
             tracing::warn!("the last WAL before the restore may be missing in the archive: {error}");
         }
     }
-    Ok(PastRestore { before, stopped, resumed: 0 })
+    Ok(PastRestore { member: context.settings.node.name.to_string(), before, stopped, resumed: 0 })
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.

@@ -130,10 +130,7 @@ impl Node {
             return CommandReply::text(202, "the copy is removed");
         }
         let Some(backup) = self.config.settings.postgres.backup.clone() else {
-            return CommandReply::text(
-                409,
-                "there are no backups: set backup.repository with matriarchctl edit-config",
-            );
+            return CommandReply::text(409, api::backups::NOT_SET_UP);
         };
         if self.lease.state.borrow().leading().is_none() {
             return CommandReply::text(409, "only the leader makes backups: ask it");

@@ -34,10 +34,10 @@ const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat
      CASE WHEN NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('archive_mode') <> 'off' \
      THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END \
      FROM pg_catalog.pg_stat_database";
-/// The WAL that each slot keeps.
+/// The WAL that each slot keeps, and if it has a reader.
 const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
      CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
-     ELSE pg_catalog.pg_current_wal_lsn() END, restart_lsn))::int8 \
+     ELSE pg_catalog.pg_current_wal_lsn() END, restart_lsn))::int8, active \
      FROM pg_catalog.pg_replication_slots WHERE restart_lsn IS NOT NULL";
 /// The certificate of the server, if it uses TLS.
 const CERTIFICATE: &str =
@@ -140,8 +140,11 @@ async fn server(session: &PostgresSession, read: &mut Statistics) -> Result<(), 
         let segment = number(row.get(5)).max(1);
         read.unarchived_bytes = read.unarchived.saturating_mul(segment) + number(row.get(6)) % segment;
     }
-    let slots = session.simple(SLOTS).await?.into_iter();
-    read.slots = slots.filter_map(|row| Some((row.first()?.clone()?, number(row.get(1))))).collect();
+    for row in session.simple(SLOTS).await? {
+        let [Some(name), kept, active] = row.as_slice() else { continue };
+        read.slots.insert(name.clone(), number(Some(kept)));
+        read.inactive_slots.extend((active.as_deref() == Some("f")).then(|| name.clone()));
+    }
     Ok(())
 }
 

@@ -168,6 +168,16 @@ pub fn redo_of(line: &str) -> Option<Lsn> {
     rest.split(';').next()?.trim().parse().ok()
 }
 
+/// Returns the segment number from the file name, or `None` for other files.
+pub fn segment_number(name: &str, size: u64) -> Option<u64> {
+    let hex = |range| u64::from_str_radix(name.get(range)?, 16).ok();
+    if name.len() != 24 {
+        return None;
+    }
+    hex(0..8)?;
+    Some(hex(8..16)? * (0x1_0000_0000 / size).max(1) + hex(16..24)?)
+}
+
 /// Returns the file name of a WAL segment.
 pub fn segment_name(timeline: Timeline, segment: u64, segment_size: u64) -> String {
     let per_id = (0x1_0000_0000 / segment_size.max(1)).max(1);

@@ -9,8 +9,8 @@ use crate::json::member::member;
 use crate::json::{field, text, unwrapped, whole};
 use crate::keys::{ClusterKeys, RecordKey};
 use crate::records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Leader, Revision, StatusRecord, SyncState,
-    Versioned,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, LastRestore, Leader, Revision, StatusRecord,
+    SyncState, Versioned,
 };
 use crate::store::Record;
 use crate::{Lsn, SystemId, Timeline};
@@ -19,6 +19,17 @@ use crate::{Lsn, SystemId, Timeline};
 fn claim(value: &str) -> Timeline {
     let number = value.split_whitespace().next().and_then(|number| number.parse().ok());
     Timeline(number.unwrap_or_default())
+}
+
+/// Reads the last complete restore from the list of all.
+fn last_restore(value: &str) -> Option<LastRestore> {
+    let restores: Vec<Value> = serde_json::from_str(value).ok()?;
+    let last = restores.iter().rfind(|restore| restore.get("resumed").and_then(Value::as_u64) > Some(0))?;
+    Some(LastRestore {
+        member: last.get("member")?.as_str()?.to_owned(),
+        at: last.get("stopped")?.as_u64()?,
+        replaced: Timeline(last.pointer("/before/timeline")?.as_u64()?.try_into().ok()?),
+    })
 }
 
 /// Builds the view of the cluster at `revision` from `records`. Unknown keys are ignored (P035).
@@ -34,13 +45,8 @@ pub(crate) fn view<'a>(
     for record in records {
         let value = record.value.as_str();
         match keys.place(&record.key) {
-            None
-            | Some(
-                RecordKey::ClusterLock
-                | RecordKey::Repositories
-                | RecordKey::BackupResults
-                | RecordKey::Restores,
-            ) => {}
+            None | Some(RecordKey::ClusterLock | RecordKey::Repositories | RecordKey::BackupResults) => {}
+            Some(RecordKey::Restores) => view.last_restore = last_restore(value),
             Some(RecordKey::Bootstrap) => view.founder = NodeName::new(value).ok(),
             Some(RecordKey::Epoch) => view.epoch = Some(Epoch(record.modified)),
             Some(RecordKey::Claim) => {

@@ -86,7 +86,10 @@ impl Drop for Screen {
 /// If there is no terminal, or it cannot be used.
 pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
     let has_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
-    if report::is_on() || !(batch || has_terminal) {
+    if report::is_on() {
+        bail!("top has no JSON: run matriarchctl list -f json --watch 2");
+    }
+    if !(batch || has_terminal) {
         bail!("top needs a terminal: run it in one, or run matriarchctl list");
     }
     let (mut end, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);

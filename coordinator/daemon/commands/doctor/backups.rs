@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use api::backups::BackupCatalog;
+use api::backups::{AFTER_DAMAGE, BackupCatalog};
 use api::client::{ClientSettings, RestClient};
 use dcs::ClusterView;
 
@@ -57,8 +57,9 @@ async fn of_leader(settings: &Settings, view: Option<&ClusterView>) -> Option<Ba
 /// `now` is in seconds since 1970.
 fn judge(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let hours = |since: u64| now.saturating_sub(since) / 3600;
+    let damage = known.damage();
     let backup = match known.backups.last() {
-        _ if !known.error.is_empty() => problem(format!(
+        _ if !known.error.is_empty() && Some(&known.error) != damage.as_ref() => problem(format!(
             "the backups fail: {}. After the repair, run matriarchctl backup check",
             known.error
         )),
@@ -82,5 +83,6 @@ fn judge(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let source = source.map(|source| {
         warning(format!("the last backup was {source}: repair that, and run matriarchctl backup run"))
     });
-    [backup, drill].into_iter().chain(source).collect()
+    let damage = damage.map(|damage| problem(format!("{damage}: {AFTER_DAMAGE}")));
+    [backup, drill].into_iter().chain(damage).chain(source).collect()
 }

@@ -107,6 +107,8 @@ pub struct PositionFilter {
     pub soon: bool,
     /// Ignore moves of fewer bytes.
     pub trifle: u64,
+    /// `maximum_lag_on_failover`, in bytes.
+    pub maximum_lag: u64,
     /// The known position of the leader.
     pub leader: Option<Lsn>,
 }
@@ -114,7 +116,7 @@ pub struct PositionFilter {
 impl PositionFilter {
     /// The smallest move to write is a thousandth of `maximum_lag_on_failover`.
     pub fn new(soon: bool, maximum_lag: u64, leader: Option<Lsn>) -> Self {
-        Self { soon, trifle: maximum_lag / 1024, leader }
+        Self { soon, trifle: maximum_lag / 1024, maximum_lag, leader }
     }
 
     /// Returns true if the member record must be written again.
@@ -125,6 +127,16 @@ impl PositionFilter {
             return false;
         }
         if without_positions(before) != without_positions(now) {
+            return true;
+        }
+        // The leader has published a later position, for example after a switch of the WAL segment. With
+        // the old record, this standby would look too far behind to lead.
+        let lags = |record: &Member| {
+            self.leader
+                .zip(record.wal.xlog_location)
+                .is_some_and(|(leader, own)| leader.ahead_of(own) > self.maximum_lag)
+        };
+        if lags(before) && !lags(now) {
             return true;
         }
         // Always write when a standby has caught up.
@@ -322,6 +334,9 @@ mod tests {
         assert!(worth.member(&at(6024), &at(5000)), "back, after a rewind");
         assert!(worth.member(&at(5000), &Member { state: "stopped".into(), ..at(5000) }));
         assert!(!PositionFilter { soon: true, ..worth }.member(&at(5000), &at(9000)));
+        let switched = PositionFilter::new(true, 1 << 20, Some(Lsn(16 << 20)));
+        assert!(switched.member(&at(5000), &at(16 << 20)), "it would look too far behind to lead");
+        assert!(!switched.member(&at(5000), &at(9000)), "it is too far behind");
         let strict = PositionFilter::new(false, 0, None);
         assert!(strict.member(&at(5000), &at(5001)), "no lag is allowed at all");
         assert!(!strict.member(&at(5000), &at(5000)));
