@@ -5,6 +5,7 @@ use std::time::Duration;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use dcs::Moment;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backup_drills::change_settings;
@@ -210,7 +211,7 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     first.sql("create table bad ()").await.unwrap();
     cluster.wait_answer(second, "select count(*) from bad", "0", PATIENCE).await.unwrap();
     let replaced = first.timeline().await.unwrap();
-    second.kill();
+    second.signal(Signal::STOP);
     assert_eq!(first.send("POST", "/backups", &json!({"work": "accept"})).await.unwrap().status, 200);
     let published = until(PATIENCE, "the new timeline in the history", async || {
         Ok((first.get("/history").await?.json().as_array().map_or(0, Vec::len) >= replaced as usize)
@@ -218,7 +219,7 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     });
     cluster.explain(published.await).unwrap();
     first.kill();
-    second.start().unwrap();
+    second.signal(Signal::CONT);
     cluster.wait_log(second, "it still has the data from before the restore on", PATIENCE).await.unwrap();
     first.start().unwrap();
     assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, first.name);

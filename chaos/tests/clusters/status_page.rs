@@ -62,9 +62,12 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
         "wait until all are healthy" => drop(cluster.wait_healthy(PATIENCE).await.unwrap()),
         "request an approval" => drop(waiting(here, ALICE, "unprotect").await),
         "write HTML into the store" => {
-            let state = "<img src=x onerror=alert(1)>";
-            let record = json!({"state": state, "role": "replica", "api_url": "javascript://x/%0Aalert(1)"});
-            cluster.store.put(&cluster.key("members/stranger"), &record.to_string()).await.unwrap();
+            // Two members, because the page does not show the state of one whose address does not answer.
+            let link = json!({"role": "replica", "api_url": "javascript://x/%0Aalert(1)"});
+            let state = json!({"role": "replica", "state": "<img src=x onerror=alert(1)>"});
+            for (key, record) in [("members/link", link), ("members/state", state)] {
+                cluster.store.put(&cluster.key(key), &record.to_string()).await.unwrap();
+            }
         }
         "change the password" => {
             let password = api::identity::hash("another password").unwrap().to_string();
