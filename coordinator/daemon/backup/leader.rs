@@ -68,7 +68,7 @@ impl LeaderWork<'_> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
         let obstacle = obstacle(self.context).await?;
         change(self.state, |state| {
-            state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned)
+            state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
         });
         if let Some(why) = obstacle {
             ensure!(requested.is_none(), why);
@@ -121,7 +121,7 @@ impl LeaderWork<'_> {
                 problems
                     .extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
                 change(self.state, |state| {
-                    state.verified = Some(BackupVerification { at: now(), problems, gaps })
+                    state.verified = Some(BackupVerification { at: now(), problems, gaps });
                 });
             }
             BackupWork::Drill => {
