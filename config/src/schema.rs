@@ -33,7 +33,8 @@ fn section(belongs: &dyn Fn(&ConfigKey) -> bool) -> Value {
     }
     for name in OPEN {
         if let Some(Value::Object(section)) = root.pointer_mut(&format!("/properties/{name}")) {
-            section.remove("additionalProperties");
+            // Each method is a section, so a mistyped key with a plain value is still found.
+            section.insert("additionalProperties".to_owned(), json!({"type": ["object", "null"]}));
         }
     }
     root

@@ -133,6 +133,12 @@ impl ClusterView {
         }
     }
 
+    /// Returns the restore that has replaced the data of this timeline, once its server was promoted.
+    #[must_use]
+    pub fn restore_after(&self, timeline: Timeline) -> Option<&LastRestore> {
+        self.last_restore.as_ref().filter(|last| timeline <= last.replaced && last.replaced < self.timeline())
+    }
+
     /// False if the store has no records of this cluster.
     #[must_use]
     pub fn is_known(&self) -> bool {

@@ -83,6 +83,12 @@ impl ClusterSnapshot {
         Some(self.view.as_ref()?.history.as_deref().unwrap_or_default())
     }
 
+    /// Returns the last restore, if this member still has the data that it has replaced.
+    #[must_use]
+    pub fn restore_lacking_on(&self, name: &str) -> Option<&dcs::LastRestore> {
+        self.view.as_ref()?.restore_after(dcs::Timeline(self.member_list.member(name)?.timeline?))
+    }
+
     /// True if `name` is the leader or a synchronous standby, according to the store.
     #[must_use]
     pub fn is_synchronous(&self, name: &str) -> bool {

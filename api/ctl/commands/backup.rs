@@ -113,7 +113,13 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
         BackupCommand::Verify { .. } => {
             let verified = run(access, leader, "verify").await?.verified;
             verified.iter().try_for_each(say_gaps)?;
-            report::tell(|| json!(verified), "all files of the repository are well")
+            let has_gaps = verified.as_ref().is_some_and(|verified| !verified.gaps.is_empty());
+            let text = if has_gaps {
+                "the files that are there are well"
+            } else {
+                "all files of the repository are well"
+            };
+            report::tell(|| json!(verified), text)
         }
         BackupCommand::Drill { .. } => {
             let drill = run(access, leader, "drill").await?.drill.context("the leader shows no drill")?;
@@ -121,6 +127,7 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
                 say(format!("passed: {check}"))?;
             }
             if !drill.problems.is_empty() {
+                report::note_result(|| json!(drill));
                 bail!("the drill failed: {}", drill.problems.join("; "));
             }
             report::tell(|| json!(drill), format!("the drill has {}", outcome(&drill)))
@@ -299,6 +306,7 @@ async fn run(
                 }
                 None if state.error.is_empty() => return Ok(state),
                 None if state.damage().as_ref() == Some(&state.error) => {
+                    report::note_result(|| json!(state.verified));
                     bail!("{}: {AFTER_DAMAGE}", state.error)
                 }
                 None => bail!("{}", state.error),
@@ -335,8 +343,10 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
     }
     match (state.backups.first(), state.archived_at) {
         (Some(first), Some(last)) => {
+            let has_gaps = state.verified.as_ref().is_some_and(|verified| !verified.gaps.is_empty());
+            let except = if has_gaps { ", except for the gaps below" } else { "" };
             say(format!(
-                "One can restore to each time from {} to {}.",
+                "One can restore to each time from {} to {}{except}.",
                 at(first.stop + 1),
                 at(last.max(first.stop + 1))
             ))?;

@@ -137,7 +137,12 @@ fn changed(before: &Value, wanted: &EditConfigArgs) -> anyhow::Result<Option<Val
         let Some((path, text)) = pair.split_once('=') else {
             bail!("Invalid parameter setting {pair}: write it as key=value");
         };
-        let value = parse(text).with_context(|| format!("the value of {} is not YAML", path.trim()))?;
+        let value = parse(text).with_context(|| {
+            format!(
+                "the value of {0} is not YAML; put a text into quotes, as in -s '{0}=\"TEXT\"'",
+                path.trim()
+            )
+        })?;
         let keys: Vec<&str> = path.trim().split('.').collect();
         let document = after.get_or_insert_with(|| before.clone());
         put(document, &keys, value, &[]);

@@ -57,8 +57,7 @@ pub async fn note_result(access: &ClusterAccess) {
     if report::is_on()
         && let Ok(seen) = access.look().await
     {
-        // Nothing is printed yet, so this cannot fail.
-        let _ = show(&seen.member_list, access.cluster(), OutputFormat::Pretty);
+        report::note_result(|| rows(&seen.member_list, access.cluster()));
     }
 }
 

@@ -16,7 +16,7 @@ use crate::cluster::{ClusterAccess, members, progress, select};
 use crate::commands::backup::{self, LONGEST, PAUSE, PercentReport};
 use crate::commands::maintenance::ask_member;
 use crate::output::prompt::{confirm, note, say};
-use crate::output::time;
+use crate::output::{report, time};
 
 /// Time limit for the exchange of the data. The leader answers after its Postgres has started.
 const EXCHANGE: Duration = Duration::from_secs(3600);
@@ -75,6 +75,7 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
             )?,
         }
     }
+    crate::commands::list_rows::note_result(access).await;
     say(format!(
         "The data that were in use until now are in the quarantine of {}. To bring them back: matriarchctl restore --undo",
         leader.name
@@ -171,6 +172,7 @@ async fn make_copy(
         }
     };
     let copy = tokio::time::timeout(LONGEST, ready).await.context("the restore takes more than a day")??;
+    report::note_result(|| json!(copy));
     let socket = copy.socket.unwrap_or_default();
     say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
     say(format!("  psql -h {socket} -p 5432 -U {}", copy.user))?;

@@ -129,6 +129,13 @@ pub async fn failover(
     if let Some(loss) = seen.member_list.member(&candidate).and_then(|entry| loss(&seen, entry)) {
         note(loss);
     }
+    if let Some(restore) = seen.restore_lacking_on(&candidate) {
+        note(format!(
+            "{candidate} still has the data from before the restore on {}. They come back, and all commits since the \
+             restore are lost.",
+            restore.member
+        ));
+    }
     if !force && seen.modes.synchronous && !seen.is_synchronous(&candidate) {
         let question = format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         if !prompt::confirm(&question)? {

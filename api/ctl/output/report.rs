@@ -70,6 +70,13 @@ pub fn tell(result: impl FnOnce() -> Value, text: impl AsRef<str>) -> anyhow::Re
     say(text)
 }
 
+/// Notes the result of a command that prints its own text.
+pub fn note_result(result: impl FnOnce() -> Value) {
+    if let Some(report) = report().as_mut() {
+        report.result = result();
+    }
+}
+
 /// Prints the object, if there is one.
 ///
 /// # Errors

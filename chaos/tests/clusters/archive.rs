@@ -135,6 +135,41 @@ async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
     cluster.explain(archived.await).unwrap();
 }
 
+/// The host of the leader is lost while the archive is away. The new leader archives what it has streamed.
+#[tokio::test]
+async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
+    let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
+    let archive = shared(&cluster, "archive");
+    let (place, away) = (archive.display(), archive.join("away"));
+    let command = format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/%f");
+    for node in &cluster.nodes {
+        node.edit(&json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}}))
+            .unwrap();
+        node.start().unwrap();
+    }
+    let old = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let new = cluster.others(old)[0];
+    cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "256MB"}}})).await.unwrap();
+    cluster.wait_answer(new, "show wal_keep_size", "256MB", PATIENCE).await.unwrap();
+    std::fs::write(&away, "").unwrap();
+    old.sql("create table kept (id int)").await.unwrap();
+    let mut missing = Vec::new();
+    for _ in 0..2 {
+        missing.push(old.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
+        old.sql("insert into kept values (1)").await.unwrap();
+    }
+    cluster.wait_answer(new, "select count(*) from kept", "2", PATIENCE).await.unwrap();
+    old.kill();
+    cluster.wait_leader(&[&old.name], PATIENCE).await.unwrap();
+    std::fs::remove_file(&away).unwrap();
+    // After three failures, the archiver of Postgres waits for a minute or for the next segment.
+    new.sql("select pg_switch_wal()").await.unwrap();
+    let archived = until(PATIENCE, "the archive", async || {
+        Ok(missing.iter().all(|name| archive.join(name).exists()).then_some(()))
+    });
+    cluster.explain(archived.await).unwrap();
+}
+
 /// The archive is away until the old leader, now a standby, would have removed the WAL that the
 /// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
 #[tokio::test]
@@ -143,12 +178,14 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     let parameters = json!({
-        "archive_mode": "on",
         "archive_command": format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/%f"),
         "wal_keep_size": "16MB", "min_wal_size": "32MB", "max_wal_size": "32MB",
     });
+    // The mode is in a file of the operator, not in the settings.
+    let base = shared(&cluster, "settings").join("base.conf");
+    std::fs::write(&base, "archive_mode = on\n").unwrap();
     for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
+        node.edit(&json!({"postgresql": {"custom_conf": base, "parameters": parameters}})).unwrap();
     }
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     n1.start().unwrap();

@@ -5,7 +5,6 @@ use std::time::Duration;
 use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use dcs::Moment;
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backup_drills::change_settings;
@@ -210,16 +209,22 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     done(&cluster, &["restore", "--to", "latest"]).await;
     first.sql("create table bad ()").await.unwrap();
     cluster.wait_answer(second, "select count(*) from bad", "0", PATIENCE).await.unwrap();
+    // The replica cannot go back to the fork any more.
+    first.checkpoint().await.unwrap();
+    first.sql("create table later ()").await.unwrap();
+    cluster.wait_answer(second, "select count(*) from later", "0", PATIENCE).await.unwrap();
+    second.checkpoint().await.unwrap();
     let replaced = first.timeline().await.unwrap();
-    second.signal(Signal::STOP);
+    second.kill();
     assert_eq!(first.send("POST", "/backups", &json!({"work": "accept"})).await.unwrap().status, 200);
     let published = until(PATIENCE, "the new timeline in the history", async || {
         Ok((first.get("/history").await?.json().as_array().map_or(0, Vec::len) >= replaced as usize)
             .then_some(()))
     });
     cluster.explain(published.await).unwrap();
+    done(&cluster, &["backup", "check"]).await;
     first.kill();
-    second.signal(Signal::CONT);
+    second.start().unwrap();
     cluster.wait_log(second, "it still has the data from before the restore on", PATIENCE).await.unwrap();
     first.start().unwrap();
     assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, first.name);

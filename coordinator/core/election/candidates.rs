@@ -29,7 +29,7 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
     if let Some(why) = seen.me.withheld.first() {
         return Some(Obstacle::Withheld(why.clone()));
     }
-    let excluded = || candidate::membership(seen, view, &seen.me.name);
+    let excluded = || excluded(seen, view, &seen.me.name, ignore_lag);
     if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
         return Some(obstacle);
     }
@@ -57,6 +57,19 @@ pub fn own_lag(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     position_obstacle(seen, view, Some(running.position), Some(running.timeline), false)
 }
 
+/// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
+fn before_restore(view: &ClusterView, timeline: Option<Timeline>) -> Option<Obstacle> {
+    view.restore_after(timeline?).map(|restore| Obstacle::BeforeRestore(restore.member.clone()))
+}
+
+/// Returns an obstacle if the member may lack synchronous commits. A restore is named first, because the
+/// operator must know it before a failover by name.
+fn excluded(seen: &Observation, view: &ClusterView, name: &NodeName, ignore_lag: bool) -> Option<Obstacle> {
+    let obstacle = candidate::membership(seen, view, name)?;
+    let timeline = view.members.get(name).and_then(|member| member.wal.timeline);
+    before_restore(view, timeline).filter(|_| !ignore_lag).or(Some(obstacle))
+}
+
 fn position_obstacle(
     seen: &Observation,
     view: &ClusterView,
@@ -64,13 +77,8 @@ fn position_obstacle(
     timeline: Option<Timeline>,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    // A promotion of this member would undo the restore, and lose all commits since.
-    if let (Some(restore), Some(own)) = (&view.last_restore, timeline)
-        && !ignore_lag
-        && own <= restore.replaced
-        && restore.replaced < view.timeline()
-    {
-        return Some(Obstacle::BeforeRestore(restore.member.clone()));
+    if let Some(obstacle) = before_restore(view, timeline).filter(|_| !ignore_lag) {
+        return Some(obstacle);
     }
     let limit = seen.settings.failover.maximum_lag;
     let bytes = view.status.optime.unwrap_or_default().ahead_of(position.unwrap_or_default());
@@ -97,7 +105,7 @@ pub fn obstacle_of_peer(
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    let excluded = || candidate::membership(seen, view, name);
+    let excluded = || excluded(seen, view, name, ignore_lag);
     if let Some(obstacle) = failsafe::obstacle(seen, view, name).or_else(excluded) {
         return Some(obstacle);
     }
@@ -138,7 +146,7 @@ fn published_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    if let Some(obstacle) = candidate::membership(seen, view, name) {
+    if let Some(obstacle) = excluded(seen, view, name, false) {
         return Some(obstacle);
     }
     if member.state != "running" {

@@ -82,7 +82,8 @@ fn missing(
     is_missed(memory, view, running, name).then(|| {
         let cause = match view.status.lost_slots.contains(name) {
             true => {
-                "an earlier leader had removed WAL that its reader needs, and a new slot would skip changes"
+                "an earlier leader had removed WAL that its reader needs, or this was a standby cluster, and a new slot \
+                 would skip changes"
             }
             false => {
                 "the slot of the last leader was not copied to this server, and a new slot would skip changes"

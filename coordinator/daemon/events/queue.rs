@@ -200,6 +200,11 @@ impl EventQueue {
         self.told.timeline = local.timeline;
         // The first leader of a cluster is no event.
         let former = before.0.filter(|former| former != me || before.1 != local.timeline)?;
+        if former == *me && view.last_restore.as_ref().is_some_and(|restore| restore.replaced == before.1) {
+            let text = format!("The data of {} were restored to another time on {me}.", self.scope);
+            let details = json!({"timeline": local.timeline});
+            return Some(NewEvent::new("restore", format!("{me}/{}", local.timeline), text, details));
+        }
         let from = outage.map_or(&former, |outage| &outage.from);
         let seconds = outage.map(|outage| outage.duration(now).as_secs_f64());
         let reason = outage.map(Outage::reason);

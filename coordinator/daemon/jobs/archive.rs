@@ -10,14 +10,15 @@ use std::time::Duration;
 use anyhow::ensure;
 use config::{VersionFeature, quantity};
 use coordinator::Upstream;
+use dcs::{Lsn, Timeline};
 
 use crate::data_dir::{free_space, list};
 use crate::jobs::JobContext;
 use crate::jobs::repair::{RewindError, failed};
-use crate::log::retries::Retries;
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
 use crate::postgres::controldata::DbState;
+use crate::postgres::replication::TimelineSwitch;
 use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{
     Paths, Postmaster, conf, controldata, files, off_loop, replication, start_stop, waldump,
@@ -56,7 +57,13 @@ pub async fn standby_conf(
     limits: &BTreeMap<&'static str, i64>,
 ) -> Conf {
     let (mut conf, _) = settings.standby_conf(upstream, limits);
-    if conf.parameters.get("archive_mode").is_some_and(|mode| mode == "on") {
+    let mut mode = conf.parameters.get("archive_mode").cloned();
+    let paths = settings.paths.clone();
+    // The mode may be in the operator's own files. Reading them takes time, so only if it matters.
+    if mode.is_none() && off_loop(move || unarchived(&paths)).await.map_or(true, |left| !left.is_empty()) {
+        mode = read_parameter(&settings.paths, "archive_mode").await;
+    }
+    if mode.as_deref() == Some("on") {
         let configured = conf.parameters.get(KEEP).and_then(|size| quantity::mebibytes(size));
         let (paths, reserve) = (settings.paths.clone(), settings.postgres.matriarch.min_free_space);
         let room = match off_loop(move || room(&paths, reserve)).await {
@@ -93,11 +100,8 @@ pub type ArchiveBacklog = Vec<String>;
 /// Archives WAL that this server wrote as primary, now that it is a standby. Postgres does not do
 /// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
 /// true if the archive has just taken the last one.
-pub async fn catch_up(
-    context: &JobContext,
-    before: ArchiveBacklog,
-    retries: &Retries,
-) -> (ArchiveBacklog, bool) {
+pub async fn catch_up(context: &JobContext, before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
+    let retries = &context.retries;
     let paths = context.settings.paths.clone();
     let (looked, of) = (paths.clone(), paths.clone());
     let is_standby = move || of.standby_signal().exists();
@@ -108,14 +112,25 @@ pub async fn catch_up(
             return (before, false);
         }
     };
-    // With `always`, Postgres archives on a standby itself. An archive library has no command to
-    // run.
+    // With `always`, Postgres archives on a standby itself.
     let idle = !is_standby() || (waiting.is_empty() && before.is_empty());
     if idle || setting(context, "archive_mode").await.as_deref() != Some("on") {
         retries.succeeded(CATCH_UP);
         return (ArchiveBacklog::new(), false);
     }
-    let Some(command) = command(context).await else { return (ArchiveBacklog::new(), false) };
+    let Some(command) = command(context).await else {
+        let cause = waiting.first().map(|first| {
+            format!(
+                "the archive lacks {} files, from {first} on, and only Postgres can use archive_library",
+                waiting.len()
+            )
+        });
+        let way_out = "switch over to this member, which then archives them; or copy them from pg_wal into the archive, \
+                       and rename their files in pg_wal/archive_status from .ready to .done";
+        retries.state(CATCH_UP, cause, way_out);
+        let is_done = waiting.is_empty();
+        return (waiting, is_done);
+    };
     let lost = gone(&paths, &before).await;
     if !lost.is_empty() {
         let what = format!("{} was never archived, and Postgres has removed it", lost.join(", "));
@@ -249,37 +264,69 @@ pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
 /// The file that makes `restore_command` fail once, relative to the data directory.
 const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
 
-/// Hides a timeline of the archive that is newer than the leader's from a standby that starts now. A
-/// second primary has archived it. The standby would choose it as the latest one, and then fail at each
-/// start or follow the wrong primary.
+/// How many later timelines are looked for in the archive, at most.
+const TIMELINES: u32 = 1000;
+
+/// Hides timelines of the archive from a standby that starts now. It would choose the latest one, and
+/// then fail at each start or follow the wrong primary. There are two kinds: timelines after that of the
+/// leader which it `follows`, which a second primary has archived, and timelines that have left its own
+/// before the position that it has `reached`.
 ///
 /// `restore_command` fails only once for this file, so a later promotion sees that the number is used.
 ///
 /// # Errors
 /// Fails if the file of an earlier start cannot be removed.
-pub async fn hide_foreign_timeline(context: &JobContext, conf: &mut Conf) -> io::Result<()> {
-    let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
+pub async fn hide_foreign_timeline(
+    context: &JobContext,
+    conf: &mut Conf,
+    follows: bool,
+    (own, reached): (Timeline, Lsn),
+) -> io::Result<()> {
     let command = conf.recovery.as_mut().and_then(|recovery| recovery.get_mut(RESTORE));
-    let (Some(timeline), Some(command)) = (leader.and_then(|leader| leader.wal.timeline), command) else {
-        return Ok(());
-    };
-    let (paths, name) = (&context.settings.paths, format!("{:08X}.history", timeline.0.saturating_add(1)));
-    if command.is_empty() {
-        return Ok(());
+    let Some(command) = command.filter(|command| !command.is_empty()) else { return Ok(()) };
+    let leader = context.view.leader.as_ref().and_then(|leader| context.view.members.get(&leader.name));
+    let leaders = leader.and_then(|leader| leader.wal.timeline).filter(|_| follows);
+    let paths = &context.settings.paths;
+    let mut hidden = None;
+    // A standby cluster may have only the archive to learn that it must be rewound.
+    if context.settings.cluster.standby_cluster.is_none() {
+        let mut usable = own.0;
+        for number in
+            (own.0..leaders.map_or(u32::MAX, |leaders| leaders.0)).take(TIMELINES as usize).map(|n| n + 1)
+        {
+            let Some(history) = fetch_history(paths, command, number).await? else { break };
+            if history.iter().any(|switch| switch.timeline == own && switch.at >= reached) {
+                usable = number;
+            }
+            hidden = (usable < number).then_some(usable + 1);
+        }
     }
-    // The fetched file is itself the mark.
+    if let (None, Some(leaders)) = (hidden, leaders) {
+        let next = leaders.0.saturating_add(1);
+        hidden = fetch_history(paths, command, next).await?.map(|_| next);
+    }
     let mark = paths.data_dir.join(SKIP_HISTORY);
-    let removed = mark.clone();
-    off_loop(move || files::remove(&removed)).await?;
-    let fetched = shell(paths, command, &name, SKIP_HISTORY).run(HUNG).await;
-    if !fetched.is_ok_and(|output| output.code == Some(0)) {
-        return off_loop(move || files::remove(&mark).map(drop)).await;
-    }
+    let Some(number) = hidden else { return off_loop(move || files::remove(&mark).map(drop)).await };
+    let mode = files::mode_for(&paths.data_dir);
+    off_loop(move || files::write(&mark, b"", mode)).await?;
+    let name = format!("{number:08X}.history");
     tracing::warn!(
-        "the archive has {name}, but the leader is on timeline {timeline}: this standby does not follow it"
+        "the archive has {name}, but this standby cannot follow that timeline, or the leader is not on it"
     );
     *command = format!("if test %f = {name} && rm {SKIP_HISTORY} 2>/dev/null; then exit 1; fi; {command}");
     Ok(())
+}
+
+/// Reads the history of a timeline from the archive. `None` if it is not there, or does not come.
+async fn fetch_history(paths: &Paths, command: &str, number: u32) -> io::Result<Option<Vec<TimelineSwitch>>> {
+    let (file, removed) = (paths.data_dir.join(SKIP_HISTORY), paths.data_dir.join(SKIP_HISTORY));
+    off_loop(move || files::remove(&removed)).await?;
+    let fetched = shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(HUNG).await;
+    if !fetched.is_ok_and(|output| output.code == Some(0)) {
+        return Ok(None);
+    }
+    let text = off_loop(move || fs::read(&file)).await.ok();
+    Ok(text.map(|text| replication::parse_history(&String::from_utf8_lossy(&text))))
 }
 
 /// Makes `restore_command` fail for damaged WAL files. At the end of recovery Postgres reads the

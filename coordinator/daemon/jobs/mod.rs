@@ -6,6 +6,7 @@ mod bootstrap;
 mod evidence;
 mod initdb_clone;
 pub mod point_in_time;
+mod primary_archive;
 mod promotion_archive;
 pub mod purge;
 pub(crate) mod quarantine_worker;
@@ -26,6 +27,7 @@ use tokio::task::JoinSet;
 
 use crate::jobs::point_in_time::Replacement;
 use crate::lease::LeaseHandle;
+use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
 use crate::postgres::progress::CloneProgress;
 use crate::postgres::{PostgresSession, Postmaster};
@@ -59,6 +61,8 @@ pub struct JobContext {
     pub replacement: Option<Replacement>,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
+    /// The list of failing work, which `matriarchctl why` shows.
+    pub retries: Retries,
 }
 
 impl JobContext {

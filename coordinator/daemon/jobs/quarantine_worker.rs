@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coordinator::data_dir::PurgeAuthorization;
 use coordinator::data_dir::approval::ApprovalLevel;
-use dcs::Moment;
+use dcs::{Moment, Timeline};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -50,7 +50,7 @@ pub enum QuarantineTask {
     },
     /// Do a round of maintenance.
     Round,
-    /// Archive WAL that this server wrote before it became a standby.
+    /// Archive WAL that Postgres does not archive: this server's as an old leader, or that of a lost leader.
     Archive,
 }
 
@@ -73,7 +73,9 @@ pub struct QuarantineWorker {
     /// The running round of maintenance, if any.
     round: JoinSet<WorkerMemory>,
     memory: WorkerMemory,
-    archiving: JoinSet<(ArchiveBacklog, bool)>,
+    archiving: JoinSet<((ArchiveBacklog, bool), Timeline)>,
+    /// The timeline before which the archive has no gap.
+    filled: Timeline,
     backlog: ArchiveBacklog,
     /// The archive has taken the last WAL that it lacked.
     caught_up: bool,
@@ -91,6 +93,7 @@ impl QuarantineWorker {
             memory: WorkerMemory::default(),
             archiving: JoinSet::new(),
             backlog: ArchiveBacklog::default(),
+            filled: Timeline::default(),
             caught_up: false,
             archive_due: Moment::now(),
             due: Moment::now(),
@@ -126,9 +129,9 @@ impl QuarantineWorker {
                     self.archive_due = Moment::now() + ARCHIVE;
                     return QuarantineTask::Archive;
                 }
-                Some(ended) = self.archiving.join_next() => ended.map(|(backlog, caught_up)| {
+                Some(ended) = self.archiving.join_next() => ended.map(|((backlog, caught_up), filled)| {
                     self.caught_up |= caught_up;
-                    self.backlog = backlog;
+                    (self.backlog, self.filled) = (backlog, filled);
                 }),
                 Some(ended) = self.open.join_next() => ended,
                 Some(ended) = self.round.join_next() => ended.map(|memory| self.memory = memory),
@@ -161,8 +164,13 @@ impl QuarantineWorker {
                 self.round.spawn(async move { look_after(&context, memory, &retries).await });
             }
             QuarantineTask::Archive if self.archiving.is_empty() => {
-                let (before, retries) = (self.backlog.clone(), retries.clone());
-                self.archiving.spawn(async move { archive::catch_up(&context, before, &retries).await });
+                let (before, filled) = (self.backlog.clone(), self.filled);
+                self.archiving.spawn(async move {
+                    (
+                        archive::catch_up(&context, before).await,
+                        super::primary_archive::look(&context, filled).await,
+                    )
+                });
             }
             QuarantineTask::Round | QuarantineTask::Archive => {}
         }

@@ -60,13 +60,13 @@ pub(super) async fn start_standby_from(
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
     let ((own, reached), paths) = (control.reached(), settings.paths.clone());
-    let strangers = off_loop(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
-    if !strangers.is_empty() {
+    let foreign = off_loop(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
+    if !foreign.is_empty() {
         tracing::info!(
-            "timelines {strangers:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
+            "timelines {foreign:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
         );
     }
-    let conf = write_standby_conf(context, upstream, &control.limits, keeps_upstream).await?;
+    let conf = write_standby_conf(context, upstream, &control, keeps_upstream).await?;
     let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENT);
     start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
 }
@@ -76,7 +76,7 @@ pub(super) async fn start_standby_from(
 async fn write_standby_conf(
     context: &JobContext,
     upstream: Option<&Upstream>,
-    limits: &std::collections::BTreeMap<&'static str, i64>,
+    control: &controldata::ControlFile,
     keeps_upstream: bool,
 ) -> anyhow::Result<conf::Conf> {
     let settings = &context.settings;
@@ -85,15 +85,14 @@ async fn write_standby_conf(
         let file = settings.paths.pgpass.clone();
         off_loop(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
     }
-    let mut conf = archive::standby_conf(settings, upstream, limits).await;
+    let mut conf = archive::standby_conf(settings, upstream, &control.limits).await;
     if point_in_time::awaits_promotion(&settings.paths, upstream.is_some()).await? {
         // The newest timeline in the archive belongs to the data that were replaced.
         let recovery = conf.recovery.get_or_insert_default();
         recovery.insert("restore_command".to_owned(), String::new());
     }
-    if upstream.is_some_and(|upstream| upstream.member.is_some()) {
-        archive::hide_foreign_timeline(context, &mut conf).await?;
-    }
+    let follows = upstream.is_some_and(|upstream| upstream.member.is_some());
+    archive::hide_foreign_timeline(context, &mut conf, follows, control.reached()).await?;
     archive::skip_segments_of_copy(context).await?;
     conf.keeps_upstream = keeps_upstream;
     conf::put(&settings.paths, &conf).await?;
@@ -111,6 +110,9 @@ async fn start(
     wait: Duration,
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
+    const NEW_SETTINGS: &str =
+        "start Postgres with the present settings, so it runs with those of its last start";
+    context.retries.succeeded(NEW_SETTINGS);
     let error = match start_with(context, stopped, role, conf, epoch, wait, closed).await {
         Err(error) if matches!(error.downcast_ref(), Some(RunError::Ended { .. })) => error,
         started => return started,
@@ -125,6 +127,8 @@ async fn start(
                 "Postgres does not start with its present settings and runs with those of its last start: correct them with \
                  matriarchctl edit-config. {error:#}"
             );
+            let way_out = "correct them with matriarchctl edit-config, and restart this member";
+            context.retries.state(NEW_SETTINGS, Some(format!("{error:#}")), way_out);
             Ok(gain)
         }
         // The new settings were not the cause.

@@ -209,6 +209,7 @@ impl Node {
             refusable: false,
             replacement: None,
             untested: self.hooks.smoke_test.holds_clients(),
+            retries: self.retries.clone(),
         }
     }
 

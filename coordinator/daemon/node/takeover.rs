@@ -17,8 +17,10 @@ use crate::node::decisions::SavedMemory;
 use crate::os::program::Program;
 use crate::postgres::initdb::{identifier, literal};
 use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Conninfo, Paths, conf, initdb, off_loop, parameters, process};
-use crate::settings::{Settings, source};
+use crate::postgres::{
+    ConnectTarget, Conninfo, Paths, conf, initdb, off_loop, parameters, process, start_check,
+};
+use crate::settings::{Settings, own_login, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -219,9 +221,18 @@ async fn with_session(
         return Ok(());
     }
     found.obstacles.extend(configured_elsewhere(settings, Path::new(&told(1))));
+    let conf = settings.primary_conf();
+    found.obstacles.extend(own_login::refusal(settings, &conf, true));
     if told(2) == "t" {
         // The other roles log in to the primary.
         return Ok(());
+    }
+    if let Some(why) = start_check::too_low_for_the_data(session, &conf.parameters).await {
+        found.obstacles.push(format!(
+            "it would not start again with the settings of the cluster, where {}: write the value that the server has now \
+             into bootstrap.dcs.postgresql.parameters, and restart matriarch",
+            why.split(": first drop").next().unwrap_or(&why)
+        ));
     }
     let replication = &postgresql.roles.replication;
     match role(session, &replication.username).await? {

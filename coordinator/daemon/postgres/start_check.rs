@@ -132,7 +132,7 @@ const FEWEST_BUFFERS: f64 = 16.0;
 /// Returns why the server would not start with `new`. Returns `None` if it also fails with `old`,
 /// because then the cause is the host or the test.
 pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
-    if let Some(why) = log_directory(paths, new).filter(|_| log_directory(paths, old).is_none()) {
+    if let Some(why) = unwritable(paths, new).filter(|_| unwritable(paths, old).is_none()) {
         return Some(why);
     }
     let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
@@ -218,10 +218,33 @@ fn memory(wanted: &BTreeMap<String, String>, in_force: &BTreeMap<String, String>
     over
 }
 
-/// Returns why the server could not write its log. The test server has no logging collector, so
-/// check it here.
+/// Returns why the server could not make its sockets or its log. The test server has others.
+fn unwritable(paths: &Paths, conf: &Conf) -> Option<String> {
+    let sockets = conf.parameters.get("unix_socket_directories").map_or("", String::as_str).split(',');
+    let mut sockets =
+        sockets.map(|one| Path::new(one.trim().trim_matches('"'))).filter(|one| one.is_absolute());
+    let refused = sockets.find_map(|directory| {
+        // The daemon creates missing directories before a start.
+        let there = directory.ancestors().find(|above| above.exists())?;
+        let error =
+            rustix::fs::access(there, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK).err()?;
+        Some(format!(
+            "unix_socket_directories names {}, where the server cannot write: {error}",
+            directory.display()
+        ))
+    });
+    refused.or_else(|| log_directory(paths, conf))
+}
+
 fn log_directory(paths: &Paths, conf: &Conf) -> Option<String> {
     let on = conf.parameters.get("logging_collector").and_then(|value| quantity::switch(value));
+    let file = conf.parameters.get("log_filename").filter(|file| on == Some(true) && file.contains('/'));
+    if let Some(file) = file {
+        let base = paths.data_dir.join(conf.parameters.get("log_directory").map_or("log", String::as_str));
+        if !base.join(file).parent()?.is_dir() {
+            return Some(format!("log_filename is {file}, and Postgres does not create its directory"));
+        }
+    }
     let directory = conf.parameters.get("log_directory").filter(|_| on == Some(true))?;
     let directory = paths.data_dir.join(directory);
     // Postgres creates the last directory of the path itself.

@@ -3,19 +3,17 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
 use std::sync::Arc;
 
-use config::hba::{RequiredLogin, keeps_out};
-use config::{ClusterConfig, NodeConfig};
+use config::ClusterConfig;
 use serde_json::Value;
 
 use crate::postgres::conf::Conf;
 use crate::postgres::parameters::ParameterCatalog;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::{parameters, start_check};
-use crate::settings::Settings;
 use crate::settings::source::ConfigSource;
+use crate::settings::{Settings, own_login};
 
 /// Merges `change` into `document`: null deletes, objects are merged, other values replace. Returns
 /// true if something changed. Values with the same text are equal.
@@ -95,10 +93,10 @@ impl ConfigTrial {
             if same(&old, &new) {
                 continue;
             }
-            if let Some(why) = own_login(&node, &after, &new, alone)
-                .filter(|_| own_login(&node, &before, &old, alone).is_none())
+            if let Some(why) = own_login::refusal(&after, &new, alone)
+                .filter(|_| own_login::refusal(&before, &old, alone).is_none())
             {
-                return Some(why);
+                return Some(format!("{why}; nothing was changed"));
             }
             let fitted = async |mut conf: Conf| {
                 let fitted = catalog.fit(&paths, &mut conf.parameters).await;
@@ -126,56 +124,6 @@ async fn too_low_for_the_data(settings: &Settings, old: &Conf, new: &Conf) -> Op
     start_check::too_low_for_the_data(&session, &old.parameters).await.is_none().then_some(why)
 }
 
-/// Returns why `pg_hba` would refuse the daemon's own roles.
-fn own_login(node: &NodeConfig, settings: &Settings, conf: &Conf, alone: bool) -> Option<String> {
-    if conf.hba.is_empty() {
-        return None;
-    }
-    let (target, replication) = (settings.local(), &node.postgresql.roles.replication.username);
-    let role = match target.login.user.as_str() {
-        "" => return None,
-        role => role,
-    };
-    let addresses = match target.host.starts_with('/') {
-        true => vec![None],
-        false => sources(&target.host, target.port).into_iter().map(Some).collect(),
-    };
-    let out = |address: Option<IpAddr>| {
-        keeps_out(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
-    };
-    if !addresses.is_empty() && addresses.iter().all(|address| out(*address)) {
-        let line = match addresses.first().copied().flatten() {
-            Some(address) => format!(
-                "host all {role} {address}/{} scram-sha-256",
-                if address.is_ipv4() { 32 } else { 128 }
-            ),
-            None => format!("local all {role} peer"),
-        };
-        return Some(format!(
-            "postgresql.pg_hba does not let {role} in, the role of matriarch itself: add a line such as \"{line}\"; nothing was \
-             changed"
-        ));
-    }
-    let streams =
-        alone || conf.hba.iter().any(|lines| lines.contains("replication") || lines.contains("include"));
-    (!streams).then(|| {
-        format!(
-            "postgresql.pg_hba lets no standby in: add a line such as \"host replication {replication} 10.0.0.0/8 \
-             scram-sha-256\"; nothing was changed"
-        )
-    })
-}
-
-/// The source addresses of connections from this host to its own server.
-fn sources(host: &str, port: u16) -> Vec<IpAddr> {
-    let from = |to: std::net::SocketAddr| {
-        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-        // This does not send anything.
-        socket.connect(to).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
-    (host, port).to_socket_addrs().map(|addresses| addresses.filter_map(from).collect()).unwrap_or_default()
-}
 #[cfg(test)]
 mod tests {
     use serde_json::json;

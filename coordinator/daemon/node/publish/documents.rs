@@ -43,6 +43,14 @@ pub fn leader_status(
     if cluster.standby_cluster.is_none() {
         let here = |name: &str| look.slots.iter().any(|slot| slot.name == name);
         inherit_logical_slots(&mut status, cluster, memory, &view.status, here);
+    } else {
+        // Their consumers read from the other cluster. After a promotion, a new slot would skip changes.
+        let names = cluster
+            .slots
+            .permanent
+            .keys()
+            .filter(|name| is_logical(name) && !status.slots.contains_key(*name));
+        status.lost_slots.extend(names.cloned().collect::<Vec<_>>());
     }
     let mine = slot_name(me.as_str()).into_owned();
     status.slots.insert(mine.clone(), look.position());

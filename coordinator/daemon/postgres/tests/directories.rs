@@ -78,6 +78,15 @@ fn logins_are_tried_before_a_takeover() {
         assert_eq!(found.obstacles, [] as [&str; 0]);
         assert!(found.advice.iter().any(|advice| advice.contains("replicator is missing")), "{found:?}");
 
+        let rules = serde_json::json!({"postgresql": {"pg_hba": ["host app app 10.0.0.0/8 md5"]}});
+        let closed = Settings::new(
+            Arc::clone(&right.node),
+            Arc::new(config::ClusterConfig::from_document(&rules).0),
+            0,
+        );
+        let found = takeover::examine(&closed).await.obstacles;
+        assert!(found.iter().any(|one| one.contains("pg_hba does not let admin in")), "{found:?}");
+
         session.simple("CREATE ROLE replicator LOGIN").await.unwrap();
         let found = takeover::examine(&right).await;
         assert!(matches!(&found.obstacles[..], [one] if one.contains("LOGIN REPLICATION")), "{found:?}");
@@ -173,6 +182,7 @@ fn settings_with_which_no_server_starts_are_found() {
             ("shared_preload_libraries", "not_there", "not_there"),
             ("session_preload_libraries", "not_there", "not_there"),
             ("local_preload_libraries", "not_there", "plugins/not_there"),
+            ("unix_socket_directories", "/tmp, /usr/not-there", "/usr/not-there"),
             ("pre_auth_delay", "60", "each login"),
             ("ssl", "on", "server.crt"),
             ("shared_buffers", "900GB", "memory"),
@@ -182,6 +192,9 @@ fn settings_with_which_no_server_starts_are_found() {
             assert!(why.as_ref().is_some_and(|why| why.contains(told)), "{name}: {why:?}");
         }
         let mut collector = with("logging_collector", "on");
+        collector.parameters.insert("log_filename".into(), "postgres/%d.log".into());
+        assert!(start_check::refusal(&node.paths, &old, &collector).await.is_some());
+        collector.parameters.remove("log_filename");
         collector.parameters.insert("log_directory".into(), "/proc/none".into());
         assert!(start_check::refusal(&node.paths, &old, &collector).await.is_some());
         let ldap = "host all all 10.0.0.0/8 ldap".to_owned();
@@ -221,6 +234,11 @@ fn settings_that_are_too_low_for_the_data_are_found() {
         ] {
             session.simple(sql).await.unwrap();
         }
+        let found = takeover::examine(&settings(bench, &node, "any")).await.obstacles;
+        assert!(
+            found.iter().any(|one| one.contains("would not start again") && one.contains("wal_level")),
+            "{found:?}"
+        );
         let obstacle = async |name: &str, value: &str| {
             let mut line = conf::command_line(&node.parameters);
             line.insert(name.to_owned(), value.to_owned());

@@ -1,0 +1,125 @@
+//! Watches the archive of a primary that has the operator's own `archive_command`. With the section
+//! `backup`, the folder `backup` does the same.
+
+use std::fs;
+use std::io;
+
+use anyhow::{Context as _, ensure};
+use dcs::Timeline;
+
+use super::{JobContext, archive};
+use crate::postgres::{PostgresSession, controldata, files, off_loop, replication, waldump};
+
+/// Names in the list of retries.
+const ARCHIVE: &str = "archive the WAL of this primary";
+const GAP: &str = "archive the WAL that the lost leader had not archived";
+/// The copy of a segment in `pg_wal`, while it is archived. A checkpoint could recycle the segment itself.
+const COPY: &str = "matriarch.archiving";
+/// How many segments before a promotion are archived, at most.
+const SEGMENTS: usize = 256;
+
+/// Tells if the archiver fails, and closes the gap that a lost leader has left. `filled` is the timeline
+/// for which that is done. Returns its new value.
+pub async fn look(context: &JobContext, filled: Timeline) -> Timeline {
+    let leads =
+        context.lease.state.borrow().leading().is_some() && context.settings.postgres.backup.is_none();
+    let Some(session) = context.session.as_deref().filter(|_| leads) else {
+        [ARCHIVE, GAP].iter().for_each(|what| context.retries.succeeded(what));
+        return filled;
+    };
+    let way_out = "read its error in the Postgres log, and repair the storage before the disk is full";
+    match failing_file(context, session).await {
+        Ok(file) => context.retries.state(ARCHIVE, file.map(|file| format!("it fails for {file}")), way_out),
+        Err(error) => tracing::debug!("the state of the archiver is not known: {error:#}"),
+    }
+    // An old leader that runs archives its WAL itself.
+    let is_listed = |slot: &String| {
+        context.view.members.keys().any(|name| coordinator::tags::slot_name(name.as_str()) == **slot)
+    };
+    if context.view.status.retain_slots.iter().all(is_listed) {
+        context.retries.succeeded(GAP);
+        return filled;
+    }
+    match close_gap(context, session, filled).await {
+        Ok(filled) => {
+            context.retries.succeeded(GAP);
+            filled
+        }
+        Err(error) => {
+            context.retries.failed(
+                GAP,
+                &format!("{error:#}"),
+                "repair the archive, or make a new base backup",
+            );
+            filled
+        }
+    }
+}
+
+/// Returns the file at which the archiver fails now.
+async fn failing_file(context: &JobContext, session: &PostgresSession) -> anyhow::Result<Option<String>> {
+    let paths = context.settings.paths.clone();
+    if off_loop(move || archive::unarchived(&paths)).await?.is_empty() {
+        return Ok(None);
+    }
+    let sql = "SELECT last_failed_wal FROM pg_stat_archiver \
+               WHERE last_failed_time > COALESCE(last_archived_time, '-infinity')";
+    Ok(session.simple(sql).await?.into_iter().flatten().flatten().next())
+}
+
+/// Archives the segments before the last promotion, from the newest back to one that the archive has.
+/// Postgres has marked them as archived when this server streamed them. Returns the timeline for which
+/// that is done.
+async fn close_gap(
+    context: &JobContext,
+    session: &PostgresSession,
+    filled: Timeline,
+) -> anyhow::Result<Timeline> {
+    let (paths, look) = (&context.settings.paths, session.look().await?);
+    let (wal, timeline) = (paths.wal(), look.timeline);
+    if look.in_recovery || timeline == filled {
+        return Ok(filled);
+    }
+    let read = off_loop(move || {
+        let waits = wal.join(format!("archive_status/{:08X}.history.ready", timeline.0)).try_exists()?;
+        Ok((waits, replication::local_history(&wal, timeline)?.unwrap_or_default()))
+    });
+    // Postgres archives the history file first. Until then the archive is away.
+    let (false, history) = read.await? else { return Ok(filled) };
+    let is_on = archive::setting(context, "archive_mode").await.as_deref() == Some("on");
+    let (Some(last), Some(push)) = (history.last().filter(|_| is_on), archive::command(context).await) else {
+        return Ok(timeline);
+    };
+    let fetch = archive::setting(context, "restore_command").await.filter(|command| !command.is_empty());
+    let size = controldata::read(paths).await?.wal_segment_size.max(1);
+    // The segment with the end of a timeline is archived under the next timeline.
+    for number in (0..last.at.0 / size).rev().take(SEGMENTS) {
+        let of = history.iter().find(|switch| switch.at.0 / size > number).unwrap_or(last).timeline;
+        let name = waldump::segment_name(of, number, size);
+        let (segment, copy) = (paths.wal().join(&name), paths.wal().join(COPY));
+        if let Some(fetch) = &fetch
+            && archive::has(paths, fetch, &name, copy.clone()).await?
+        {
+            break;
+        }
+        let to = copy.clone();
+        // A checkpoint renames a segment before it recycles it.
+        let copied = off_loop(move || match fs::copy(&segment, &to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            copied => copied.and(segment.try_exists()),
+        });
+        let is_here = copied.await.with_context(|| format!("copying {name}"));
+        let command = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}"));
+        let sent = if matches!(is_here, Ok(true)) { Some(command.run(archive::ARCHIVE).await) } else { None };
+        off_loop(move || files::remove(&copy)).await?;
+        is_here?;
+        let Some(sent) = sent.transpose()? else { break };
+        if sent.code != Some(0) {
+            // Without `restore_command`, only this refusal says that the archive has the segment.
+            ensure!(fetch.is_none(), "the archive does not take {name}: {}", sent.tail());
+            break;
+        }
+        tracing::info!("archived {name}, which the lost leader may not have archived");
+    }
+    Ok(timeline)
+}
