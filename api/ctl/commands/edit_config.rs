@@ -99,7 +99,8 @@ async fn through_a_member(access: &ClusterAccess, after: &Value, revision: Revis
         match access.rest().ask(url, Method::PUT, "config", Some(after), TRIAL).await {
             Ok(answer) if answer.code == 200 => return Ok(true),
             Ok(answer) if answer.code < 500 => {
-                bail!("{}{}; nothing was changed", answer.body.trim(), answer.advice())
+                let why = answer.body.trim().trim_end_matches("; nothing was changed");
+                bail!("{why}{}; nothing was changed", answer.advice())
             }
             // It has no access to the store at the moment.
             Ok(_) | Err(_) => {}

@@ -94,6 +94,11 @@ impl Retries {
         }
     }
 
+    /// Notes a bad state that has begun earlier, so that it is told a minute after its beginning.
+    pub fn state_since(&self, what: &str, cause: &str, way_out: &str, since: Moment) {
+        self.note(what.to_owned(), cause, way_out, 0, since);
+    }
+
     fn note(&self, what: String, cause: &str, way_out: &str, tries: u32, now: Moment) -> bool {
         let cause = gist(cause);
         let mut list = self.list();

@@ -477,19 +477,15 @@ impl Node {
             return;
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
-        if !self.decisions.log_limit.rare("this standby receives nothing", now) {
-            return;
-        }
         let (log, from) = (self.config.settings.paths.log.clone(), postmaster.log_from());
         let end = tokio::time::timeout(READ, off_loop(move || Ok(start_stop::log_tail(&log, from)))).await;
         let said = end.ok().and_then(Result::ok).unwrap_or_default();
         let why = gist(&format!("Postgres's log says:\n{said}"));
-        tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
-        self.retries.state(
-            RECEIVE,
-            Some(why),
-            "correct what that line says; pg_hba.conf and max_wal_senders are the leader's",
-        );
+        if self.decisions.log_limit.rare("this standby receives nothing", now) {
+            tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
+        }
+        let way_out = "correct what that line says; pg_hba.conf and max_wal_senders are the leader's";
+        self.retries.state_since(RECEIVE, &why, way_out, since);
     }
 }
 
