@@ -28,7 +28,7 @@ const ROUND: Duration = Duration::from_secs(60);
 /// Time between two checks for unarchived WAL of a demoted leader. It is short, because Postgres
 /// removes that WAL in the end.
 const ARCHIVE: Duration = Duration::from_secs(5);
-/// Time until the next attempt if an old entry could not be deleted.
+/// Longest time until the next attempt if an old entry could not be deleted.
 const AGAIN: Duration = Duration::from_secs(30 * 60);
 
 /// A task for the worker.
@@ -57,8 +57,8 @@ pub enum QuarantineTask {
 /// State that one round keeps for the next.
 #[derive(Debug, Default, Clone)]
 struct WorkerMemory {
-    /// Old entries that could not be deleted, and the time of the next attempt.
-    waits: BTreeMap<String, Moment>,
+    /// Old entries that could not be deleted, with the times of the first attempt and of the next one.
+    waits: BTreeMap<String, (Moment, Moment)>,
     /// True if the lack of disk space was already logged.
     alarmed: bool,
     /// Disk space of each entry, in bytes.
@@ -243,16 +243,18 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
         replaced.into_iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, Duration::ZERO));
     let early: Vec<_> = early.collect();
     for (entry, retention) in old.into_iter().map(|entry| (entry, retention)).chain(early) {
-        if memory.waits.get(&entry).is_some_and(|again| Moment::now() < *again) {
+        if memory.waits.get(&entry).is_some_and(|(_, again)| Moment::now() < *again) {
             continue;
         }
         match outlived(context, &entry, retention).await {
             Ok(()) => retries.succeeded(&free(&entry)),
             Err(error) => {
                 let error = format!("{error:#}");
-                // A server that was just restored counts as a copy only when it streams, so the next
-                // round tries once more.
-                let pause = if memory.waits.contains_key(&entry) { AGAIN } else { Duration::ZERO };
+                // The pause begins short and doubles, because a server that was just copied or restored
+                // counts as a copy only when it streams.
+                let now = Moment::now();
+                let first = memory.waits.get(&entry).map_or(now, |(first, _)| *first);
+                let pause = now.since(first).min(AGAIN);
                 if pause.is_zero() {
                     tracing::info!("{entry} could go and stays: {error}");
                 }
@@ -261,7 +263,7 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
                 let way_out =
                     "see matriarchctl quarantine show, and free it with matriarchctl quarantine purge";
                 retries.state(&free(&entry), is_due.then_some(error), way_out);
-                memory.waits.insert(entry, Moment::now() + pause);
+                memory.waits.insert(entry, (first, now + pause));
             }
         }
     }
