@@ -345,9 +345,7 @@ async fn repeated_reinitializations_keep_one_old_directory() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     for _ in 0..3 {
-        cluster.explain(node.reinitialize(&json!({})).await).unwrap();
-        cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        reinitialize(&cluster, node, leader).await;
     }
     let newest = last(node).await.unwrap();
     let alone = until(3 * PATIENCE, "one old directory", async || {
