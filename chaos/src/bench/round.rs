@@ -162,7 +162,7 @@ async fn inject(
     clients::tables(leader).await?;
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let running_clients = RunningClients::start(routed, &cluster.servers(), 1, &history_writer);
+    let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
     let applications = Applications::start(leader, &[bouncer.address], EACH).await?;
     acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(CALM).await;

@@ -39,9 +39,31 @@ pub async fn tables(leader: &ClusterNode) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Clients with an even number connect through HAProxy, if there is one.
+fn servers_of(client: u16, routed: Option<SocketAddr>, nodes: &[SocketAddr]) -> Vec<SocketAddr> {
+    routed.filter(|_| client.is_multiple_of(2)).map_or_else(|| nodes.to_vec(), |routed| vec![routed])
+}
+
 impl RunningClients {
-    /// Starts all clients. `routed` is the write address of HAProxy, `nodes` are those of the
-    /// nodes.
+    /// Starts the clients that insert rows: number 0 through HAProxy, number 1 at the first node that
+    /// accepts writes, and one for each node. `routed` is the write address of HAProxy, `nodes` are those
+    /// of the nodes.
+    #[must_use]
+    pub fn inserting(routed: Option<SocketAddr>, nodes: &[SocketAddr], history_writer: &HistoryWriter) -> Self {
+        let (stop, _) = watch::channel(false);
+        let mut running_clients =
+            Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
+        let next = Arc::new(AtomicI64::new(1));
+        for client in 0..2u16 {
+            running_clients.insert(client, servers_of(client, routed, nodes), Duration::from_millis(8), &next);
+        }
+        for (index, server) in (0u16..).zip(nodes) {
+            running_clients.insert(PINNED + index, vec![*server], PROBE, &next);
+        }
+        running_clients
+    }
+
+    /// Starts the clients of [`Self::inserting`], and those that read and run transactions.
     #[must_use]
     pub fn start(
         routed: Option<SocketAddr>,
@@ -49,20 +71,8 @@ impl RunningClients {
         seed: u64,
         history_writer: &HistoryWriter,
     ) -> Self {
-        let (stop, _) = watch::channel(false);
-        let mut running_clients =
-            Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
-        let next = Arc::new(AtomicI64::new(1));
-        let door = |n: usize| match (routed, n % 2) {
-            (Some(door), 0) => vec![door],
-            _ => nodes.to_vec(),
-        };
-        for client in 0..2u16 {
-            running_clients.insert(client, door(usize::from(client)), Duration::from_millis(8), &next);
-        }
-        for (index, server) in (0u16..).zip(nodes) {
-            running_clients.insert(PINNED + index, vec![*server], PROBE, &next);
-            let node = u8::try_from(index).unwrap_or(u8::MAX);
+        let mut running_clients = Self::inserting(routed, nodes, history_writer);
+        for (node, server) in (0u8..).zip(nodes) {
             let watch = running_clients.stop.subscribe();
             running_clients.clients.spawn(reader::read(
                 node,
@@ -83,7 +93,7 @@ impl RunningClients {
         let (values, cells) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
         let mut random = Rng::with_seed(seed);
         for client in 0..3u16 {
-            let servers = door(usize::from(client));
+            let servers = servers_of(client, routed, nodes);
             let (pace, watch) = (Duration::from_millis(40), running_clients.stop.subscribe());
             let pair = (history_writer.clone(), Arc::clone(&values));
             running_clients.clients.spawn(append::transact(
