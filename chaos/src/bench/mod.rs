@@ -88,7 +88,7 @@ impl BenchCase {
     ];
 
     /// The fault, its target and its duration in milliseconds. `None` for a stopped daemon.
-    fn inject(self) -> Option<(Fault, FaultTarget, u64)> {
+    fn fault(self) -> Option<(Fault, FaultTarget, u64)> {
         Some(match self {
             Self::DaemonStopped => return None,
             Self::Switchover => (Fault::Operator(OperatorAction::Switchover), FaultTarget::Leader, 0),

@@ -62,10 +62,10 @@ pub async fn play(
         "synchronous_mode": mode, "synchronous_mode_strict": strict,
         "postgresql": {"parameters": {"max_connections": "100", "wal_keep_size": "128MB"}},
     }));
-    let field = FaultedCluster::new(Cluster::prepare(spec).await?);
+    let faulted = FaultedCluster::new(Cluster::prepare(spec).await?);
     let started = Moment::now();
-    field.start(&field.all())?;
-    let cluster = &field.cluster;
+    faulted.start(&faulted.all())?;
+    let cluster = &faulted.cluster;
     cluster.wait_healthy(PATIENCE).await?;
     taken.add(IdleMetric::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
     idle(cluster, taken).await?;
@@ -76,7 +76,7 @@ pub async fn play(
         |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
         let impact =
-            inject(*case, &field, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
+            inject(*case, &faulted, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
         println!("  {}: {impact}", case.words());
         taken.impact.entry(*case).or_default().push(impact);
     }
@@ -153,10 +153,10 @@ async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow
 /// Injects one fault and measures its effect on the clients.
 async fn inject(
     case: BenchCase,
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     bouncer: &PgBouncer,
 ) -> anyhow::Result<ClientImpact> {
-    let cluster = &field.cluster;
+    let cluster = &faulted.cluster;
     let leader = cluster.wait_healthy(PATIENCE).await?;
     leader.sql("drop table if exists writes, accounts, registers, lists").await?;
     clients::tables(leader).await?;
@@ -167,15 +167,15 @@ async fn inject(
     acknowledged(&running_clients, &history_writer).await?;
     tokio::time::sleep(CALM).await;
     let (from, began) = (history_writer.now(), Moment::now());
-    if let Some((fault, on, for_ms)) = case.inject() {
-        let injected = fault::inject(field, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
+    if let Some((fault, on, for_ms)) = case.fault() {
+        let injected = fault::inject(faulted, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
         let InjectedFault::Hit { undo, .. } = injected else { anyhow::bail!("the fault hit no node") };
         tokio::time::sleep(Duration::from_millis(for_ms).saturating_sub(Moment::now().since(began))).await;
-        fault::undo(field, undo).await?;
+        fault::undo(faulted, undo).await?;
     } else {
         leader.signal(Signal::TERM);
         leader.wait_end(PATIENCE).await?;
-        field.start_node(leader)?;
+        faulted.start_node(leader)?;
     }
     let leader = cluster.wait_healthy(PATIENCE).await?;
     acknowledged(&running_clients, &history_writer).await?;

@@ -22,11 +22,11 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         .filter(|fault| !chosen_by_chance || !fault.words.starts_with("there is no"))
         .map(|fault| format!("{} at {}: {}", fault.fault, at(fault.from), fault.words))
         .collect();
-    if history.happenings.len() < history.schedule.strikes.len() {
+    if history.happenings.len() < history.schedule.faults.len() {
         complaints.push(format!(
             "only {} of {} faults were tried",
             history.happenings.len(),
-            history.schedule.strikes.len()
+            history.schedule.faults.len()
         ));
     }
     let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();

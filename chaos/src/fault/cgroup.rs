@@ -32,16 +32,16 @@ impl LimitedCgroup {
     /// # Errors
     /// If there is no such node.
     pub fn of(
-        field: &FaultedCluster,
+        faulted: &FaultedCluster,
         index: u8,
         controllers: &[&str],
         limits: &[(&str, String)],
     ) -> anyhow::Result<Option<Self>> {
-        let node = field.node(index)?;
+        let node = faulted.node(index)?;
         if !rustix::process::geteuid().is_root() {
             return Ok(None);
         }
-        let name = format!("matriarch-chaos-{}-{}", field.cluster.net().third(), node.name);
+        let name = format!("matriarch-chaos-{}-{}", faulted.cluster.net().third(), node.name);
         let places = controllers.iter().chain(&[""]).map(|controller| Path::new(ROOT).join(controller));
         let Some(group) = places.map(|place| place.join(&name)).find_map(|path| Self::make(path, limits))
         else {

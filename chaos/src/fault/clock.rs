@@ -56,8 +56,8 @@ pub fn set(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the time of Postgres does not change.
-pub async fn step(field: &FaultedCluster, index: u8, seconds: i32) -> anyhow::Result<InjectedFault> {
-    let node = field.node(index)?;
+pub async fn step(faulted: &FaultedCluster, index: u8, seconds: i32) -> anyhow::Result<InjectedFault> {
+    let node = faulted.node(index)?;
     set(node, seconds)?;
     is_off_by(node, seconds).await?;
     let words = format!("the wall clock of {} is off by {seconds} s", node.name);
@@ -78,8 +78,8 @@ async fn is_off_by(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the time of Postgres does not return.
-pub async fn right(field: &FaultedCluster, index: u8) -> anyhow::Result<()> {
-    let node = field.node(index)?;
+pub async fn right(faulted: &FaultedCluster, index: u8) -> anyhow::Result<()> {
+    let node = faulted.node(index)?;
     set(node, 0)?;
     if node.postmaster().is_none() {
         return Ok(());

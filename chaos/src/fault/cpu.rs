@@ -25,15 +25,15 @@ pub enum CpuLimit {
 ///
 /// # Errors
 /// If the processes were never held back.
-pub async fn starve(field: &FaultedCluster, index: u8, percent: u8) -> anyhow::Result<InjectedFault> {
-    let node = field.node(index)?;
+pub async fn starve(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::Result<InjectedFault> {
+    let node = faulted.node(index)?;
     let (period, quota) = (PERIOD.as_micros(), PERIOD.as_micros() * u128::from(percent) / 100);
     let limits = [
         ("cpu.cfs_period_us", period.to_string()),
         ("cpu.cfs_quota_us", quota.to_string()),
         ("cpu.max", format!("{quota} {period}")),
     ];
-    let hungry = match LimitedCgroup::of(field, index, &["cpu", "cpu,cpuacct"], &limits)? {
+    let hungry = match LimitedCgroup::of(faulted, index, &["cpu", "cpu,cpuacct"], &limits)? {
         Some(group) => CpuLimit::Group(group),
         None => {
             let runs = PERIOD * u32::from(percent) / 100;

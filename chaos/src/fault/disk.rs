@@ -38,8 +38,8 @@ fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn trouble(field: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<InjectedFault> {
-    let node = field.node(index)?;
+pub async fn trouble(faulted: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<InjectedFault> {
+    let node = faulted.node(index)?;
     let at = volume(node)?;
     let text = at.display().to_string();
     let words = match trouble {
@@ -87,14 +87,14 @@ async fn can_write(at: &Path) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// If the volume still does not accept writes.
-pub async fn recover(field: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<()> {
-    let node = field.node(index)?;
+pub async fn recover(faulted: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<()> {
+    let node = faulted.node(index)?;
     let at = volume(node)?;
     let text = at.display().to_string();
     match trouble {
         DiskFault::Full => {
             std::fs::remove_file(at.join("filler"))?;
-            field.start(&[index])?;
+            faulted.start(&[index])?;
         }
         DiskFault::Stalled => {
             tool("fsfreeze", &["--unfreeze", &text]).await?;
@@ -108,7 +108,7 @@ pub async fn recover(field: &FaultedCluster, index: u8, trouble: DiskFault) -> a
             let checked = process::end_of(check, LIMIT).await?;
             anyhow::ensure!(matches!(checked.code, Some(0 | 1)), "fsck: {}{}", checked.out, checked.err);
             tool("mount", &["-o", "loop", &image(&at).display().to_string(), &text]).await?;
-            field.start(&[index])?;
+            faulted.start(&[index])?;
         }
     }
     anyhow::ensure!(can_write(&at).await?, "the volume of {} does not recover", node.name);

@@ -16,10 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// If no process reached the limit.
-pub async fn squeeze(field: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
+pub async fn squeeze(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
     let bytes = (u64::from(mebibytes) << 20).to_string();
     let limits = [("memory.limit_in_bytes", bytes.clone()), ("memory.max", bytes)];
-    let group = LimitedCgroup::of(field, index, &["memory"], &limits)?;
+    let group = LimitedCgroup::of(faulted, index, &["memory"], &limits)?;
     let group = group.context("no control group can limit the memory here")?;
     let refused = || group.count("memory.failcnt", "") + group.count("memory.events", "max ");
     let noticed = async {
@@ -27,7 +27,7 @@ pub async fn squeeze(field: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let name = &field.node(index)?.name;
+    let name = &faulted.node(index)?.name;
     let in_time = tokio::time::timeout(PATIENCE, noticed).await.is_ok();
     anyhow::ensure!(
         in_time,

@@ -165,37 +165,37 @@ pub enum FaultRepair {
 ///
 /// # Errors
 /// If it did not take effect.
-pub async fn inject(field: &FaultedCluster, inject: &ScheduledFault) -> anyhow::Result<InjectedFault> {
-    let wanted = match (inject.on, inject.fault) {
+pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> anyhow::Result<InjectedFault> {
+    let wanted = match (scheduled.on, scheduled.fault) {
         (FaultTarget::Store | FaultTarget::All, _) => None,
-        (on, _) => match field.choose(on).await {
+        (on, _) => match faulted.choose(on).await {
             Some(node) => Some(node),
             None => return Ok(InjectedFault::Missed(format!("there is no {on:?} now"))),
         },
     };
     if let Some(node) = wanted {
-        field.remember(node);
+        faulted.remember(node);
     }
     let node = wanted.unwrap_or_default();
-    match inject.fault {
-        Fault::Kill(part) => processes::kill(field, node, part, inject.lasts()).await,
-        Fault::Freeze(part) => processes::freeze(field, node, part).await,
-        Fault::HostDies if inject.on == FaultTarget::All => processes::all_hosts_die(field).await,
-        Fault::HostDies => processes::host_dies(field, node, None).await,
+    match scheduled.fault {
+        Fault::Kill(part) => processes::kill(faulted, node, part, scheduled.lasts()).await,
+        Fault::Freeze(part) => processes::freeze(faulted, node, part).await,
+        Fault::HostDies if scheduled.on == FaultTarget::All => processes::all_hosts_die(faulted).await,
+        Fault::HostDies => processes::host_dies(faulted, node, None).await,
         Fault::PowerCut => {
-            let (number, _) = partition::cut(field, node, Partition::Everything).await?;
-            processes::host_dies(field, node, Some(number)).await
+            let (number, _) = partition::cut(faulted, node, Partition::Everything).await?;
+            processes::host_dies(faulted, node, Some(number)).await
         }
-        Fault::Partition(partition) => partition::part(field, node, partition).await,
-        Fault::PacketsLost(percent) => partition::lose(field, node, percent).await,
-        Fault::Store(loss) => store::lose(field, loss).await,
-        Fault::DiskFull => disk::trouble(field, node, disk::DiskFault::Full).await,
-        Fault::DiskReadOnly => disk::trouble(field, node, disk::DiskFault::ReadOnly).await,
-        Fault::DiskStalls => disk::trouble(field, node, disk::DiskFault::Stalled).await,
-        Fault::Starved(percent) => cpu::starve(field, node, percent).await,
-        Fault::Squeezed(mebibytes) => memory::squeeze(field, node, mebibytes).await,
-        Fault::Operator(act) => operator::act(field, node, act, inject.lasts()).await,
-        Fault::ClockSteps(seconds) => clock::step(field, node, seconds).await,
+        Fault::Partition(partition) => partition::part(faulted, node, partition).await,
+        Fault::PacketsLost(percent) => partition::lose(faulted, node, percent).await,
+        Fault::Store(loss) => store::lose(faulted, loss).await,
+        Fault::DiskFull => disk::trouble(faulted, node, disk::DiskFault::Full).await,
+        Fault::DiskReadOnly => disk::trouble(faulted, node, disk::DiskFault::ReadOnly).await,
+        Fault::DiskStalls => disk::trouble(faulted, node, disk::DiskFault::Stalled).await,
+        Fault::Starved(percent) => cpu::starve(faulted, node, percent).await,
+        Fault::Squeezed(mebibytes) => memory::squeeze(faulted, node, mebibytes).await,
+        Fault::Operator(act) => operator::act(faulted, node, act, scheduled.lasts()).await,
+        Fault::ClockSteps(seconds) => clock::step(faulted, node, seconds).await,
     }
 }
 
@@ -203,26 +203,26 @@ pub async fn inject(field: &FaultedCluster, inject: &ScheduledFault) -> anyhow::
 ///
 /// # Errors
 /// If it has not ended.
-pub async fn undo(field: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
+pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
     match undo {
         FaultRepair::None => Ok(()),
         FaultRepair::Continue(pids) => processes::go_on(&pids),
         FaultRepair::Release(held) => held.release(),
-        FaultRepair::Start(nodes) => field.start(&nodes),
-        FaultRepair::Mend(number) => partition::mend(field, number).await,
+        FaultRepair::Start(nodes) => faulted.start(&nodes),
+        FaultRepair::Mend(number) => partition::mend(faulted, number).await,
         FaultRepair::MendAndStart(number, nodes) => {
-            partition::mend(field, number).await?;
-            field.start(&nodes)
+            partition::mend(faulted, number).await?;
+            faulted.start(&nodes)
         }
-        FaultRepair::Store(recovery) => store::recover(field, recovery).await,
-        FaultRepair::Disk(node, trouble) => disk::recover(field, node, trouble).await,
+        FaultRepair::Store(recovery) => store::recover(faulted, recovery).await,
+        FaultRepair::Disk(node, trouble) => disk::recover(faulted, node, trouble).await,
         FaultRepair::Feed(hungry) => hungry.feed(),
         FaultRepair::Relax(node, group) => {
             group.release()?;
-            field.start(&[node])
+            faulted.start(&[node])
         }
-        FaultRepair::Clock(node) => clock::right(field, node).await,
-        FaultRepair::Operator(after) => operator::afterwards(field, after).await,
+        FaultRepair::Clock(node) => clock::right(faulted, node).await,
+        FaultRepair::Operator(after) => operator::afterwards(faulted, after).await,
     }
 }
 

@@ -72,33 +72,33 @@ pub enum OperatorCleanup {
 /// # Errors
 /// If it has no effect.
 pub async fn act(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     index: u8,
     act: OperatorAction,
     lasts: Duration,
 ) -> anyhow::Result<InjectedFault> {
-    let node = field.node(index)?;
+    let node = faulted.node(index)?;
     match act {
         OperatorAction::Promote => promote(index, node, FaultRepair::None).await,
         OperatorAction::PromoteAndRemake => {
             promote(index, node, FaultRepair::Operator(OperatorCleanup::Remake(index))).await
         }
-        OperatorAction::StopPostgres => stop_postgres(field, index, node).await,
+        OperatorAction::StopPostgres => stop_postgres(faulted, index, node).await,
         OperatorAction::RemoveData => remove_data(index, node).await,
-        OperatorAction::SecondNode => second_node(field, index, node).await,
-        OperatorAction::RestartStorm => restart_storm(field, index, node, lasts).await,
-        OperatorAction::Switchover => switchover(field, index, node).await,
+        OperatorAction::SecondNode => second_node(faulted, index, node).await,
+        OperatorAction::RestartStorm => restart_storm(faulted, index, node, lasts).await,
+        OperatorAction::Switchover => switchover(faulted, index, node).await,
         OperatorAction::CancelWaits => cancel_waits(index, node).await,
         OperatorAction::BadConfiguration => bad_configuration(index, node).await,
         OperatorAction::RollingRestart => {
-            restart_in_turn(field, Duration::ZERO, |_| ()).await?;
+            restart_in_turn(faulted, Duration::ZERO, |_| ()).await?;
             Ok(InjectedFault::all("every daemon was restarted, one after the other", FaultRepair::None))
         }
         OperatorAction::RollingUpgrade => {
-            let new = field.cluster.exe(HaProgram::Matriarch).await?;
-            let before = programs(field);
-            restart_in_turn(field, lasts / 3, |node| node.upgrade(new.clone())).await?;
-            let same = programs(field).into_iter().zip(before).any(|(now, before)| now == before);
+            let new = faulted.cluster.exe(HaProgram::Matriarch).await?;
+            let before = programs(faulted);
+            restart_in_turn(faulted, lasts / 3, |node| node.upgrade(new.clone())).await?;
+            let same = programs(faulted).into_iter().zip(before).any(|(now, before)| now == before);
             anyhow::ensure!(!same, "a daemon is of the same build as before");
             Ok(InjectedFault::all("every daemon was upgraded, one after the other", FaultRepair::None))
         }
@@ -143,12 +143,12 @@ async fn cancel_waits(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedF
 }
 
 async fn stop_postgres(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     index: u8,
     node: &ClusterNode,
 ) -> anyhow::Result<InjectedFault> {
     let before = node.postmaster().with_context(|| format!("{} has no postmaster", node.name))?;
-    let mut command = Command::new(field.cluster.tools.postgres.join("pg_ctl"));
+    let mut command = Command::new(faulted.cluster.tools.postgres.join("pg_ctl"));
     command.args(["stop", "-m", "fast", "-W", "-D"]).arg(node.data()).current_dir(&node.dir);
     RunAs::choose()?.apply(&mut command);
     process::run(command, SEEN).await?;
@@ -181,7 +181,7 @@ fn empty(listing: &[PathBuf]) {
 
 /// Starts a daemon with a copy of the node's configuration that has other ports and another
 /// directory.
-async fn second_node(field: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
+async fn second_node(faulted: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let text = std::fs::read_to_string(node.file())?;
     let mut tree: Value = serde_saphyr::from_str(&text).context("read the node's file")?;
     let dir = node.dir.join("twin");
@@ -197,7 +197,7 @@ async fn second_node(field: &FaultedCluster, index: u8, node: &ClusterNode) -> a
             },
         }),
     );
-    let exe = field.cluster.exe(HaProgram::Matriarch).await?;
+    let exe = faulted.cluster.exe(HaProgram::Matriarch).await?;
     let twin = ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose()?)?;
     carry_namespace(&node.dir, &twin.dir)?;
     twin.start()?;
@@ -217,7 +217,7 @@ fn carry_namespace(from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 async fn restart_storm(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     index: u8,
     node: &ClusterNode,
     lasts: Duration,
@@ -231,7 +231,7 @@ async fn restart_storm(
         } else {
             node.kill_coordinator();
         }
-        field.start_node(node)?;
+        faulted.start_node(node)?;
         restarts += 1;
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
@@ -243,7 +243,7 @@ async fn restart_storm(
     ))
 }
 
-async fn switchover(field: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
+async fn switchover(faulted: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let answer = node.send("POST", "/switchover", &json!({"leader": node.name})).await?;
     if answer.status != 200 {
         return Ok(InjectedFault::Missed(format!(
@@ -253,7 +253,7 @@ async fn switchover(field: &FaultedCluster, index: u8, node: &ClusterNode) -> an
         )));
     }
     let moved = until(SEEN, "another leader", async || {
-        Ok(field.cluster.leader().await.is_some_and(|now| now.name != node.name).then_some(()))
+        Ok(faulted.cluster.leader().await.is_some_and(|now| now.name != node.name).then_some(()))
     });
     moved.await?;
     Ok(InjectedFault::hit(
@@ -276,23 +276,23 @@ async fn bad_configuration(index: u8, node: &ClusterNode) -> anyhow::Result<Inje
 }
 
 /// The program file of each running daemon.
-fn programs(field: &FaultedCluster) -> Vec<Option<PathBuf>> {
+fn programs(faulted: &FaultedCluster) -> Vec<Option<PathBuf>> {
     let started = |pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok();
-    field.cluster.nodes.iter().map(|node| node.pid().and_then(started)).collect()
+    faulted.cluster.nodes.iter().map(|node| node.pid().and_then(started)).collect()
 }
 
 /// Restarts each daemon, waits until it answers, then pauses for `between`.
 async fn restart_in_turn(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     between: Duration,
     change: impl Fn(&ClusterNode),
 ) -> anyhow::Result<()> {
-    for index in field.all() {
-        let node = field.node(index)?;
+    for index in faulted.all() {
+        let node = faulted.node(index)?;
         let before = node.pid();
         node.stop(SEEN).await?;
         change(node);
-        field.start_node(node)?;
+        faulted.start_node(node)?;
         let is_back = until(SEEN, "a restarted daemon to answer", async || {
             Ok((node.pid() != before && node.code("/liveness").await == 200).then_some(()))
         });
@@ -305,7 +305,7 @@ async fn restart_in_turn(
 /// Reinitializes the node unless it is a healthy replica again. If the node refuses because
 /// acknowledged data may be lost, the operator moves the data directory aside. Then the node clones
 /// itself.
-async fn remake(field: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
+async fn remake(faulted: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
     if node.code("/replica").await == 200 {
         return Ok(Some(()));
     }
@@ -313,7 +313,7 @@ async fn remake(field: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Op
     if answer.body.contains("acknowledged_data_at_risk") {
         node.stop(SEEN).await?;
         let moved = move_aside(node);
-        field.start_node(node)?;
+        faulted.start_node(node)?;
         return moved.map(Some);
     }
     Ok((answer.status == 200).then_some(()))
@@ -330,7 +330,7 @@ fn move_aside(node: &ClusterNode) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If it fails.
-pub async fn afterwards(field: &FaultedCluster, after: OperatorCleanup) -> anyhow::Result<()> {
+pub async fn afterwards(faulted: &FaultedCluster, after: OperatorCleanup) -> anyhow::Result<()> {
     match after {
         OperatorCleanup::End(twin) => {
             twin.kill();
@@ -338,15 +338,15 @@ pub async fn afterwards(field: &FaultedCluster, after: OperatorCleanup) -> anyho
             Ok(())
         }
         OperatorCleanup::Remake(index) => {
-            let node = field.node(index)?;
-            until(ASKS, "a new copy that was asked for", async || remake(field, node).await).await?;
-            field.start(&[index])
+            let node = faulted.node(index)?;
+            until(ASKS, "a new copy that was asked for", async || remake(faulted, node).await).await?;
+            faulted.start(&[index])
         }
         OperatorCleanup::Correct(index, text) => {
-            let node = field.node(index)?;
+            let node = faulted.node(index)?;
             std::fs::write(node.file(), text)?;
             node.signal(Signal::HUP);
-            field.start(&[index])
+            faulted.start(&[index])
         }
     }
 }

@@ -104,23 +104,23 @@ fn ring(nodes: &[u8]) -> BTreeSet<Cut> {
 /// If there was no connection to cut, or if a cut connection still works. The cuts are then
 /// removed.
 pub async fn cut(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     node: u8,
     partition: Partition,
 ) -> anyhow::Result<(u32, BTreeSet<Cut>)> {
-    let cuts = cuts(partition, node, &field.all(), field.cluster.spec.etcd);
+    let cuts = cuts(partition, node, &faulted.all(), faulted.cluster.spec.etcd);
     let probes: Vec<Cut> =
         cuts.iter().copied().filter(|cut| cut.from != Host::Proxy && cut.to != Host::Proxy).collect();
     anyhow::ensure!(
-        answers(field, &probes).await?.contains(&true),
+        answers(faulted, &probes).await?.contains(&true),
         "there is nothing that answers over these lines"
     );
-    let number = field.cut(cuts.clone()).await?;
-    let after = answers(field, &probes).await;
+    let number = faulted.cut(cuts.clone()).await?;
+    let after = answers(faulted, &probes).await;
     if after.as_ref().is_ok_and(|after| !after.contains(&true)) {
         return Ok((number, cuts));
     }
-    field.mend(number).await?;
+    faulted.mend(number).await?;
     let after = after?;
     let open = probes.iter().zip(&after).filter(|(_, open)| **open).map(|(cut, _)| cut.to_string());
     anyhow::bail!("the partition did not take: {} still answers", open.collect::<Vec<_>>().join(", "))
@@ -130,9 +130,9 @@ pub async fn cut(
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn part(field: &FaultedCluster, node: u8, partition: Partition) -> anyhow::Result<InjectedFault> {
-    let (number, cuts) = cut(field, node, partition).await?;
-    let name = &field.node(node)?.name;
+pub async fn part(faulted: &FaultedCluster, node: u8, partition: Partition) -> anyhow::Result<InjectedFault> {
+    let (number, cuts) = cut(faulted, node, partition).await?;
+    let name = &faulted.node(node)?.name;
     let words = format!("{partition:?} around {name}: {} lines carry nothing any more", cuts.len());
     Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
 }
@@ -141,15 +141,15 @@ pub async fn part(field: &FaultedCluster, node: u8, partition: Partition) -> any
 ///
 /// # Errors
 /// If the hosts are not network namespaces.
-pub async fn lose(field: &FaultedCluster, node: u8, percent: u8) -> anyhow::Result<InjectedFault> {
+pub async fn lose(faulted: &FaultedCluster, node: u8, percent: u8) -> anyhow::Result<InjectedFault> {
     anyhow::ensure!(
-        field.cluster.spec.hosts == HostKind::Namespaces,
+        faulted.cluster.spec.hosts == HostKind::Namespaces,
         "packets are lost between namespaces only"
     );
-    let cuts = cuts(Partition::Isolate, node, &field.all(), field.cluster.spec.etcd);
+    let cuts = cuts(Partition::Isolate, node, &faulted.all(), faulted.cluster.spec.etcd);
     let cuts: BTreeSet<Cut> = cuts.into_iter().map(|cut| Cut { percent, ..cut }).collect();
-    let number = field.cut(cuts.clone()).await?;
-    let words = format!("{percent} % of the packets to and from {} are lost", field.node(node)?.name);
+    let number = faulted.cut(cuts.clone()).await?;
+    let words = format!("{percent} % of the packets to and from {} are lost", faulted.node(node)?.name);
     Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
 }
 
@@ -157,8 +157,8 @@ pub async fn lose(field: &FaultedCluster, node: u8, percent: u8) -> anyhow::Resu
 ///
 /// # Errors
 /// If it does not work in time.
-pub async fn mend(field: &FaultedCluster, number: u32) -> anyhow::Result<()> {
-    let gone: Vec<Cut> = field.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
+pub async fn mend(faulted: &FaultedCluster, number: u32) -> anyhow::Result<()> {
+    let gone: Vec<Cut> = faulted.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
     // Test one connection from a node to the store. If there is none, do not wait.
     let probe = gone
         .iter()
@@ -166,14 +166,14 @@ pub async fn mend(field: &FaultedCluster, number: u32) -> anyhow::Result<()> {
         .find(|cut| matches!(cut.to, Host::Store(_)) && matches!(cut.from, Host::Node(_)));
     let Some(probe) = probe else { return Ok(()) };
     let carries = until(RECONNECT_TIMEOUT, "a mended line to carry again", async || {
-        let open = answers(field, &[probe]).await?;
+        let open = answers(faulted, &[probe]).await?;
         Ok(open.first().copied().unwrap_or_default().then_some(()))
     });
     carries.await
 }
 
 /// Tests if each connection works. The test starts on the host that is cut off.
-async fn answers(field: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<bool>> {
+async fn answers(faulted: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<bool>> {
     let asked = cuts.iter().map(|cut| async move {
         // A one-way cut blocks new connections in both directions. Clients do not listen on a port,
         // so test the other side.
@@ -181,8 +181,8 @@ async fn answers(field: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<boo
             (from, Host::Clients) => (Host::Clients, from),
             (from, to) => (from, to),
         };
-        let Some(at) = door(field, to, cut.port) else { return Ok(false) };
-        let cluster = &field.cluster;
+        let Some(at) = door(faulted, to, cut.port) else { return Ok(false) };
+        let cluster = &faulted.cluster;
         let knock = ConnectProbe { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
         cluster.hosts.reaches(&knock).await
     });
@@ -190,12 +190,12 @@ async fn answers(field: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<boo
 }
 
 /// The address to test on a host.
-fn door(field: &FaultedCluster, host: Host, port: Option<Port>) -> Option<SocketAddr> {
-    let net = field.cluster.net();
+fn door(faulted: &FaultedCluster, host: Host, port: Option<Port>) -> Option<SocketAddr> {
+    let net = faulted.cluster.net();
     let at = |port: u16| Some(SocketAddr::from((net.front(host.number()), port)));
     match (host, port) {
         (Host::Node(_), Some(Port::Postgres)) => at(POSTGRES),
-        (Host::Node(_), Some(Port::Store)) if field.cluster.spec.etcd == 0 => at(RAFT),
+        (Host::Node(_), Some(Port::Store)) if faulted.cluster.spec.etcd == 0 => at(RAFT),
         (Host::Node(_), None | Some(Port::Rest)) => at(REST),
         (Host::Store(_), None | Some(Port::Store)) => at(ETCD),
         _ => None,

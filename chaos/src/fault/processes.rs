@@ -109,15 +109,15 @@ fn child(node: &ClusterNode, name: &str) -> Option<i32> {
 /// # Errors
 /// If the process does not end.
 pub async fn kill(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     index: u8,
     part: NodeProcess,
     lasts: Duration,
 ) -> anyhow::Result<InjectedFault> {
     if part == NodeProcess::StoreMember {
-        return super::store::kill_leader(field).await;
+        return super::store::kill_leader(faulted).await;
     }
-    let node = field.node(index)?;
+    let node = faulted.node(index)?;
     if part == NodeProcess::Basebackup {
         let answer = node.send("POST", "/reinitialize", &json!({"force": true})).await?;
         anyhow::ensure!(answer.status < 300, "{} refuses to be made anew: {}", node.name, answer.body);
@@ -167,11 +167,11 @@ async fn appears(node: &ClusterNode, part: NodeProcess, limit: Duration) -> Opti
 ///
 /// # Errors
 /// If it keeps running.
-pub async fn freeze(field: &FaultedCluster, index: u8, part: NodeProcess) -> anyhow::Result<InjectedFault> {
+pub async fn freeze(faulted: &FaultedCluster, index: u8, part: NodeProcess) -> anyhow::Result<InjectedFault> {
     if part == NodeProcess::StoreMember {
-        return super::store::freeze_leader(field).await;
+        return super::store::freeze_leader(faulted).await;
     }
-    let node = field.node(index)?;
+    let node = faulted.node(index)?;
     let limit = if part.is_short_lived() { APPEARS } else { Duration::from_millis(500) };
     let Some(pids) = appears(node, part, limit).await else {
         return Ok(InjectedFault::Missed(format!("{} has no {part:?}", node.name)));
@@ -224,11 +224,11 @@ pub fn stands_still(pid: i32) -> bool {
 /// # Errors
 /// If a process does not end.
 pub async fn host_dies(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     index: u8,
     behind: Option<u32>,
 ) -> anyhow::Result<InjectedFault> {
-    let node = field.node(index)?;
+    let node = faulted.node(index)?;
     let count = process::within(&node.dir).len();
     node.kill();
     let left = process::within(&node.dir);
@@ -244,16 +244,16 @@ pub async fn host_dies(
 ///
 /// # Errors
 /// If a process does not end.
-pub async fn all_hosts_die(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
-    let all = field.all();
+pub async fn all_hosts_die(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
+    let all = faulted.all();
     for index in &all {
-        field.node(*index)?.kill();
+        faulted.node(*index)?.kill();
     }
     for index in &all {
-        let left = process::within(&field.node(*index)?.dir);
+        let left = process::within(&faulted.node(*index)?.dir);
         anyhow::ensure!(left.is_empty(), "everything should be dead, but {left:?} lives");
     }
-    if let (ClusterStore::Etcd(etcd), true) = (&field.cluster.store, field.cluster.spec.etcd > 0) {
+    if let (ClusterStore::Etcd(etcd), true) = (&faulted.cluster.store, faulted.cluster.spec.etcd > 0) {
         etcd.signal(Signal::KILL);
         return Ok(InjectedFault::all(
             "every host is dead, the store's too",

@@ -70,44 +70,44 @@ pub enum StoreRepair {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn lose(field: &FaultedCluster, loss: StoreFault) -> anyhow::Result<InjectedFault> {
+pub async fn lose(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Result<InjectedFault> {
     match loss {
-        StoreFault::Leader => kill_leader(field).await,
-        StoreFault::LeaderFrozen => freeze_leader(field).await,
-        StoreFault::Quorum => quorum(etcd(field)?),
-        StoreFault::Silence => silence(field).await,
-        StoreFault::Everything => everything(etcd(field)?).await,
+        StoreFault::Leader => kill_leader(faulted).await,
+        StoreFault::LeaderFrozen => freeze_leader(faulted).await,
+        StoreFault::Quorum => quorum(etcd(faulted)?),
+        StoreFault::Silence => silence(faulted).await,
+        StoreFault::Everything => everything(etcd(faulted)?).await,
         StoreFault::LeaderKey | StoreFault::SyncKey => {
-            let name = field.cluster.key(if loss == StoreFault::LeaderKey { "leader" } else { "sync" });
-            let Some(key) = field.cluster.store.get(&name).await? else {
+            let name = faulted.cluster.key(if loss == StoreFault::LeaderKey { "leader" } else { "sync" });
+            let Some(key) = faulted.cluster.store.get(&name).await? else {
                 return Ok(InjectedFault::Missed(format!("there is no key {name}")));
             };
-            field.cluster.store.delete(&name).await?;
-            changed(field, &name, key.modified).await?;
+            faulted.cluster.store.delete(&name).await?;
+            changed(faulted, &name, key.modified).await?;
             Ok(InjectedFault::all(format!("the key {name} ({}) was deleted", key.value), FaultRepair::None))
         }
         StoreFault::LeaderKeyOverwritten => {
-            let name = field.cluster.key("leader");
-            let before = field.cluster.store.get(&name).await?.context("there is no leader key")?;
-            field.cluster.store.put(&name, "somebody-else").await?;
-            changed(field, &name, before.modified).await?;
+            let name = faulted.cluster.key("leader");
+            let before = faulted.cluster.store.get(&name).await?.context("there is no leader key")?;
+            faulted.cluster.store.put(&name, "somebody-else").await?;
+            changed(faulted, &name, before.modified).await?;
             Ok(InjectedFault::all(
                 format!("the key {name} says somebody-else instead of {}", before.value),
                 FaultRepair::None,
             ))
         }
         StoreFault::LeaderLease => {
-            let name = field.cluster.key("leader");
-            let before = field.cluster.store.get(&name).await?.context("there is no leader key")?;
+            let name = faulted.cluster.key("leader");
+            let before = faulted.cluster.store.get(&name).await?.context("there is no leader key")?;
             anyhow::ensure!(before.lease != 0, "the leader key hangs on no lease");
-            field.cluster.store.revoke(before.lease).await?;
-            changed(field, &name, before.modified).await?;
+            faulted.cluster.store.revoke(before.lease).await?;
+            changed(faulted, &name, before.modified).await?;
             Ok(InjectedFault::all(format!("the lease of {} was revoked", before.value), FaultRepair::None))
         }
         StoreFault::Space => {
-            etcd(field)?.alarm_no_space(true).await?;
-            if field.cluster.store.put("/chaos/room", "x").await.is_ok() {
-                etcd(field)?.alarm_no_space(false).await?;
+            etcd(faulted)?.alarm_no_space(true).await?;
+            if faulted.cluster.store.put("/chaos/room", "x").await.is_ok() {
+                etcd(faulted)?.alarm_no_space(false).await?;
                 anyhow::bail!("etcd takes writes although it should have no space");
             }
             Ok(InjectedFault::all(
@@ -119,16 +119,16 @@ pub async fn lose(field: &FaultedCluster, loss: StoreFault) -> anyhow::Result<In
 }
 
 /// Waits until the key was changed or deleted.
-async fn changed(field: &FaultedCluster, name: &str, before: u64) -> anyhow::Result<()> {
+async fn changed(faulted: &FaultedCluster, name: &str, before: u64) -> anyhow::Result<()> {
     let seen = until(SEEN, "the change of a key", async || {
-        let now = field.cluster.store.get(name).await?;
+        let now = faulted.cluster.store.get(name).await?;
         Ok((now.map(|key| key.modified) != Some(before)).then_some(()))
     });
     seen.await
 }
 
-fn etcd(field: &FaultedCluster) -> anyhow::Result<&EtcdCluster> {
-    match &field.cluster.store {
+fn etcd(faulted: &FaultedCluster) -> anyhow::Result<&EtcdCluster> {
+    match &faulted.cluster.store {
         ClusterStore::Etcd(etcd) => Ok(etcd),
         ClusterStore::Embedded(_) => anyhow::bail!("this fault is one of etcd: run it with --store etcd"),
     }
@@ -138,8 +138,8 @@ fn etcd(field: &FaultedCluster) -> anyhow::Result<&EtcdCluster> {
 ///
 /// # Errors
 /// If etcd has no leader, or the process does not end.
-pub async fn kill_leader(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
-    let etcd = etcd(field)?;
+pub async fn kill_leader(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
+    let etcd = etcd(faulted)?;
     let index = etcd.leading().await?;
     let pid = etcd.pid(index).context("the leading member of etcd does not run")?;
     etcd.signal_member(index, Signal::KILL);
@@ -154,8 +154,8 @@ pub async fn kill_leader(field: &FaultedCluster) -> anyhow::Result<InjectedFault
 ///
 /// # Errors
 /// If etcd has no leader, or the process keeps running.
-pub async fn freeze_leader(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
-    let etcd = etcd(field)?;
+pub async fn freeze_leader(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
+    let etcd = etcd(faulted)?;
     let index = etcd.leading().await?;
     let pid = etcd.pid(index).context("the leading member of etcd does not run")?;
     etcd.signal_member(index, Signal::STOP);
@@ -184,8 +184,8 @@ fn quorum(etcd: &EtcdCluster) -> anyhow::Result<InjectedFault> {
     Ok(InjectedFault::all(words, FaultRepair::Store(StoreRepair::Members)))
 }
 
-async fn silence(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
-    match &field.cluster.store {
+async fn silence(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
+    match &faulted.cluster.store {
         ClusterStore::Etcd(etcd) => {
             etcd.signal(Signal::STOP);
             let pids: Vec<i32> = (0..etcd.members()).filter_map(|index| etcd.pid(index)).collect();
@@ -204,10 +204,10 @@ async fn silence(field: &FaultedCluster) -> anyhow::Result<InjectedFault> {
             ))
         }
         ClusterStore::Embedded(_) => {
-            let all = field.all();
+            let all = faulted.all();
             let cuts =
                 all.iter().flat_map(|node| partition::cuts(Partition::StoreOnly, *node, &all, 0)).collect();
-            let number = field.cut(cuts).await?;
+            let number = faulted.cut(cuts).await?;
             Ok(InjectedFault::all("no line between members of the store carries", FaultRepair::Mend(number)))
         }
     }
@@ -227,8 +227,8 @@ async fn everything(etcd: &EtcdCluster) -> anyhow::Result<InjectedFault> {
 ///
 /// # Errors
 /// If it does not answer.
-pub async fn recover(field: &FaultedCluster, recovery: StoreRepair) -> anyhow::Result<()> {
-    let etcd = etcd(field)?;
+pub async fn recover(faulted: &FaultedCluster, recovery: StoreRepair) -> anyhow::Result<()> {
+    let etcd = etcd(faulted)?;
     match recovery {
         StoreRepair::Members | StoreRepair::Everything => {
             for index in (0..etcd.members()).filter(|index| etcd.pid(*index).is_none()) {
@@ -240,7 +240,7 @@ pub async fn recover(field: &FaultedCluster, recovery: StoreRepair) -> anyhow::R
     }
     etcd.wait_ready(WHOLE).await?;
     if recovery == StoreRepair::Everything {
-        field.start(&field.all())?;
+        faulted.start(&faulted.all())?;
     }
     Ok(())
 }

@@ -25,11 +25,11 @@ const REPLAY: Duration = Duration::from_secs(20);
 const QUERY: Duration = Duration::from_secs(30);
 
 /// Fills in the end of a run with everything that can be read.
-pub async fn end(field: &FaultedCluster, mut end: FinalState) -> FinalState {
-    let nodes = &field.cluster.nodes;
+pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
+    let nodes = &faulted.cluster.nodes;
     // Without a leader the rows are not read.
     let leader = match end.leader {
-        Some(index) => field.node(index).ok(),
+        Some(index) => faulted.node(index).ok(),
         None => None,
     };
     if let Some(leader) = leader {
@@ -153,8 +153,8 @@ fn digest(file: &Path) -> Option<String> {
 /// Reads every ticket in every quarantine. Directories that an operator moved aside by hand count
 /// too.
 #[must_use]
-pub fn tickets(field: &FaultedCluster) -> Vec<ObservedTicket> {
-    let numbered = (0u8..).zip(&field.cluster.nodes);
+pub fn tickets(faulted: &FaultedCluster) -> Vec<ObservedTicket> {
+    let numbered = (0u8..).zip(&faulted.cluster.nodes);
     numbered
         .flat_map(|(index, node)| {
             let mut quarantine = node.data().into_os_string();

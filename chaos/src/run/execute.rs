@@ -58,30 +58,30 @@ pub async fn play(
     printer: RunPrinter,
 ) -> anyhow::Result<RunHistory> {
     let spec = environment::spec(schedule, machine).await?;
-    let field = FaultedCluster::new(Cluster::prepare(spec).await?);
+    let faulted = FaultedCluster::new(Cluster::prepare(spec).await?);
     if printer.loud {
         println!(
             "{}, seed {}, on {}; {}",
             schedule.name,
             schedule.seed,
             machine.hosts,
-            field.cluster.dir().display()
+            faulted.cluster.dir().display()
         );
     }
-    for node in &field.cluster.nodes {
-        if field.cluster.spec.clocks {
+    for node in &faulted.cluster.nodes {
+        if faulted.cluster.spec.clocks {
             fault::clock::set(node, 0)?;
         }
-        field.start_node(node)?;
+        faulted.start_node(node)?;
     }
-    let leader = field.cluster.wait_healthy(START).await?;
+    let leader = faulted.cluster.wait_healthy(START).await?;
     clients::tables(leader).await?;
     if schedule.commits.are_kept() {
-        commits_wait(&field.cluster).await?;
+        commits_wait(&faulted.cluster).await?;
     }
     let began = api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
     let history_writer = HistoryWriter::new(Moment::now());
-    let played = under_clients(schedule, &field, &history_writer, printer).await?;
+    let played = under_clients(schedule, &faulted, &history_writer, printer).await?;
     Ok(RunHistory {
         schedule: schedule.clone(),
         began,
@@ -102,11 +102,11 @@ async fn commits_wait(cluster: &Cluster) -> anyhow::Result<()> {
 
 async fn under_clients(
     schedule: &Schedule,
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     history_writer: &HistoryWriter,
     printer: RunPrinter,
 ) -> anyhow::Result<RunHistory> {
-    let cluster = &field.cluster;
+    let cluster = &faulted.cluster;
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let running_clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, history_writer);
     let notes = SharedObservations::default();
@@ -117,13 +117,13 @@ async fn under_clients(
     }
     let (happenings, end) = {
         let course = async {
-            let happenings = strikes(schedule, field, history_writer, printer).await;
-            let end = settle(schedule, field, (&running_clients, history_writer), printer).await;
+            let happenings = faults(schedule, faulted, history_writer, printer).await;
+            let end = settle(schedule, faulted, (&running_clients, history_writer), printer).await;
             (happenings, end)
         };
         tokio::select! {
             played = course => played,
-            () = store_watch(field, &notes, history_writer, printer) => (Vec::new(), FinalState::default()),
+            () = store_watch(faulted, &notes, history_writer, printer) => (Vec::new(), FinalState::default()),
             () = progress(&running_clients, history_writer, printer) => (Vec::new(), FinalState::default()),
         }
     };
@@ -137,7 +137,7 @@ async fn under_clients(
         .chain([&mut seen.lease])
         .filter_map(|all| all.last_mut())
         .for_each(|last| last.to = length);
-    let end = collect::end(field, end).await;
+    let end = collect::end(faulted, end).await;
     Ok(RunHistory {
         schedule: schedule.clone(),
         began: String::new(),
@@ -148,21 +148,21 @@ async fn under_clients(
         roles: seen.roles,
         lease: seen.lease,
         directories: seen.directories,
-        tickets: collect::tickets(field),
+        tickets: collect::tickets(faulted),
         journal,
         end,
     })
 }
 
 /// Runs every fault at its time; faults may overlap. Returns them in the order of their start.
-async fn strikes(
+async fn faults(
     schedule: &Schedule,
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     history_writer: &HistoryWriter,
     printer: RunPrinter,
 ) -> Vec<FaultRecord> {
     let start = Moment::now();
-    let each = schedule.strikes.iter().map(|inject| one(start, inject, field, history_writer, printer));
+    let each = schedule.faults.iter().map(|scheduled| one(start, scheduled, faulted, history_writer, printer));
     let mut under_way: FuturesUnordered<_> = each.collect();
     let mut happenings = Vec::new();
     while let Some(happening) = under_way.next().await {
@@ -176,15 +176,15 @@ async fn strikes(
 
 async fn one(
     start: Moment,
-    inject: &ScheduledFault,
-    field: &FaultedCluster,
+    scheduled: &ScheduledFault,
+    faulted: &FaultedCluster,
     history_writer: &HistoryWriter,
     printer: RunPrinter,
 ) -> FaultRecord {
-    tokio::time::sleep(inject.begins().saturating_sub(Moment::now().since(start))).await;
+    tokio::time::sleep(scheduled.begins().saturating_sub(Moment::now().since(start))).await;
     let from = history_writer.now();
     let mut happening = FaultRecord {
-        fault: inject.to_string(),
+        fault: scheduled.to_string(),
         node: None,
         from,
         to: from,
@@ -192,32 +192,32 @@ async fn one(
         took: false,
     };
     let began = Moment::now();
-    let undo = match fault::inject(field, inject).await {
+    let undo = match fault::inject(faulted, scheduled).await {
         Ok(InjectedFault::Hit { node, words, undo }) => {
             printer.say(from, &format!("FAULT {words}"));
             (happening.node, happening.words, happening.took) = (node, words, true);
             undo
         }
         Ok(InjectedFault::Missed(words)) => {
-            printer.say(from, &format!("fault missed: {inject}: {words}"));
+            printer.say(from, &format!("fault missed: {scheduled}: {words}"));
             happening.words = words;
             FaultRepair::None
         }
         Err(error) => {
-            printer.say(from, &format!("THE FAULT DID NOT TAKE: {inject}: {error:#}"));
+            printer.say(from, &format!("THE FAULT DID NOT TAKE: {scheduled}: {error:#}"));
             happening.words = format!("{error:#}");
             FaultRepair::None
         }
     };
-    tokio::time::sleep(inject.lasts().saturating_sub(Moment::now().since(began))).await;
-    if let Err(error) = fault::undo(field, undo).await {
-        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {inject}: {error:#}"));
+    tokio::time::sleep(scheduled.lasts().saturating_sub(Moment::now().since(began))).await;
+    if let Err(error) = fault::undo(faulted, undo).await {
+        printer.say(history_writer.now(), &format!("THE FAULT DID NOT END: {scheduled}: {error:#}"));
         happening.took = false;
         happening.words.push_str(&format!("; it did not end: {error:#}"));
     }
     happening.to = history_writer.now();
-    if happening.took && inject.for_ms > 1_000 {
-        printer.say(happening.to, &format!("ended: {inject}"));
+    if happening.took && scheduled.for_ms > 1_000 {
+        printer.say(happening.to, &format!("ended: {scheduled}"));
     }
     happening
 }
@@ -225,26 +225,26 @@ async fn one(
 /// Waits until the cluster is healthy again without help, after the last fault has ended.
 async fn settle(
     schedule: &Schedule,
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     clients: (&RunningClients, &HistoryWriter),
     printer: RunPrinter,
 ) -> FinalState {
     let ((running_clients, history_writer), began) = (clients, Moment::now());
     let mut end = FinalState::default();
     // Start daemons that have exited, as a supervisor such as systemd does.
-    if let Err(error) = field.start(&field.all()) {
+    if let Err(error) = faulted.start(&faulted.all()) {
         end.complaint = Some(format!("{error:#}"));
     }
     let limit = Duration::from_millis(schedule.converge_ms);
     let well = async {
-        let leader = field.cluster.wait_healthy(limit).await?;
+        let leader = faulted.cluster.wait_healthy(limit).await?;
         let asked = history_writer.now();
         let left = limit.saturating_sub(Moment::now().since(began)).max(Duration::from_secs(5));
         until(left, "acknowledged writes", async || {
             Ok(running_clients.acked().1.filter(|at| *at > asked).map(|_| ()))
         })
         .await?;
-        field.index(&leader.name).context("the leader is no node")
+        faulted.index(&leader.name).context("the leader is no node")
     };
     match well.await {
         Ok(leader) => {
@@ -266,14 +266,14 @@ async fn settle(
 
 /// Records and prints the holder of the leader key. Runs until it is cancelled.
 async fn store_watch(
-    field: &FaultedCluster,
+    faulted: &FaultedCluster,
     notes: &SharedObservations,
     history_writer: &HistoryWriter,
     printer: RunPrinter,
 ) {
-    let (name, mut last) = (field.cluster.key("leader"), String::new());
+    let (name, mut last) = (faulted.cluster.key("leader"), String::new());
     loop {
-        let looked = tokio::time::timeout(STORE * 5, field.cluster.store.get(&name)).await;
+        let looked = tokio::time::timeout(STORE * 5, faulted.cluster.store.get(&name)).await;
         if let Ok(Ok(key)) = looked {
             let holder = key.map_or_else(|| "nobody".to_owned(), |key| key.value);
             let at = history_writer.now();

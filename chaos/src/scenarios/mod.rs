@@ -32,12 +32,12 @@ pub struct Scenario {
     /// True if the selection for CI contains it.
     pub ci: bool,
     /// The faults.
-    pub strikes: Vec<ScheduledFault>,
+    pub faults: Vec<ScheduledFault>,
 }
 
 impl Scenario {
     fn of(name: &'static str, about: &'static str, rows: &'static [u16]) -> Self {
-        Self { name, about, rows, commits: CommitMode::Sync, failsafe: false, ci: false, strikes: Vec::new() }
+        Self { name, about, rows, commits: CommitMode::Sync, failsafe: false, ci: false, faults: Vec::new() }
     }
 
     fn strict(mut self) -> Self {
@@ -68,8 +68,8 @@ impl Scenario {
     /// Adds a fault that starts `after_ms` after the start of the previous one. The first starts
     /// after 4 s.
     fn then(mut self, after_ms: u64, for_ms: u64, on: FaultTarget, fault: Fault) -> Self {
-        let before = self.strikes.last().map_or(4_000, |inject| inject.at_ms);
-        self.strikes.push(ScheduledFault { at_ms: before + after_ms, for_ms, on, fault });
+        let before = self.faults.last().map_or(4_000, |scheduled| scheduled.at_ms);
+        self.faults.push(ScheduledFault { at_ms: before + after_ms, for_ms, on, fault });
         self
     }
 
@@ -124,7 +124,7 @@ mod tests {
         let all = all();
         let names: BTreeSet<&str> = all.iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all.len());
-        assert!(all.iter().all(|scenario| !scenario.strikes.is_empty() && !scenario.rows.is_empty()));
+        assert!(all.iter().all(|scenario| !scenario.faults.is_empty() && !scenario.rows.is_empty()));
         let rows: BTreeSet<u16> = all.iter().flat_map(|scenario| scenario.rows).copied().collect();
         assert!(rows.len() >= 40, "only {} rows of the catalogue are automated", rows.len());
     }

@@ -74,7 +74,7 @@ pub struct Schedule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
     /// The faults, in order.
-    pub strikes: Vec<ScheduledFault>,
+    pub faults: Vec<ScheduledFault>,
 }
 
 impl Schedule {
@@ -82,7 +82,7 @@ impl Schedule {
     #[must_use]
     pub fn of(scenario: &Scenario, seed: u64, store: StoreKind) -> Self {
         let end =
-            scenario.strikes.iter().map(|inject| inject.at_ms + inject.for_ms).max().unwrap_or_default();
+            scenario.faults.iter().map(|scheduled| scheduled.at_ms + scheduled.for_ms).max().unwrap_or_default();
         Self {
             version: VERSION,
             name: scenario.name.to_owned(),
@@ -94,7 +94,7 @@ impl Schedule {
             duration_ms: end + 3_000,
             converge_ms: 60_000,
             canary: None,
-            strikes: scenario.strikes.clone(),
+            faults: scenario.faults.clone(),
         }
     }
 
@@ -115,13 +115,13 @@ impl Schedule {
             faults().into_iter().filter(|(fault, _)| fault.needs().is_none_or(can)).collect();
         let chosen: Vec<_> = all.iter().filter(|_| random.u8(..10) < 7).collect();
         let chosen = if chosen.is_empty() { all.iter().collect() } else { chosen };
-        let mut strikes = Vec::new();
+        let mut faults = Vec::new();
         let mut at = CALM_MS;
         while at < duration_ms {
             let Some((fault, on)) = random.choice(&chosen) else { break };
             let on = random.choice(*on).copied().unwrap_or(FaultTarget::Leader);
             let for_ms = 500 + random.u64(..14_000);
-            strikes.push(ScheduledFault { at_ms: at, for_ms, on, fault: *fault });
+            faults.push(ScheduledFault { at_ms: at, for_ms, on, fault: *fault });
             // Sometimes the next fault starts before this one ends, or shortly after.
             at += match random.u8(..4) {
                 0 => random.u64(..for_ms),
@@ -140,14 +140,14 @@ impl Schedule {
             duration_ms: at.max(duration_ms),
             converge_ms: 90_000,
             canary: None,
-            strikes,
+            faults,
         }
     }
 
     /// What the machine must have for these faults.
     #[must_use]
     pub fn needs(&self) -> std::collections::BTreeSet<FaultRequirement> {
-        self.strikes.iter().filter_map(|inject| inject.fault.needs()).collect()
+        self.faults.iter().filter_map(|scheduled| scheduled.fault.needs()).collect()
     }
 
     /// True if a fault needs this.
@@ -230,7 +230,7 @@ mod tests {
     fn a_seed_makes_one_schedule_that_reads_back_as_written() {
         let make = |seed| Schedule::random(seed, StoreKind::Etcd, 120_000, &|_| true);
         assert_eq!(make(7), make(7));
-        assert_ne!(make(7).strikes, make(8).strikes);
+        assert_ne!(make(7).faults, make(8).faults);
         let text = serde_json::to_string(&make(7)).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&text).unwrap(), make(7));
     }
@@ -241,7 +241,7 @@ mod tests {
             let plan = Schedule::random(seed, StoreKind::Raft, 600_000, &|need| {
                 need == FaultRequirement::Namespaces
             });
-            assert!(!plan.wants(FaultRequirement::Etcd) && !plan.strikes.is_empty(), "{plan:?}");
+            assert!(!plan.wants(FaultRequirement::Etcd) && !plan.faults.is_empty(), "{plan:?}");
         }
     }
 }

@@ -131,8 +131,9 @@ async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
     assert!(matches!(marked[..], [row] if row.contains(label)), "{list}");
     assert!(done(&cluster, &["restore", "--to", "latest"]).await.contains(&older));
 
-    done(&cluster, &["backup", "run"]).await;
+    // A repository without its newest backup must not count as a volume that is not mounted.
     crate::backup_restores::pgbackrest(leader, &["expire", &format!("--set={label}")]);
+    done(&cluster, &["backup", "run"]).await;
     done(&cluster, VERIFY).await;
     assert!(!doctor(&cluster, leader).contains("damaged"));
 }

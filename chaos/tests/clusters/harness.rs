@@ -73,27 +73,27 @@ async fn a_living_server_keeps_its_shared_memory() {
 #[tokio::test]
 async fn a_daemon_can_be_killed_whose_thread_is_held() {
     let cluster = Cluster::healthy(Spec::tested(1)).await.unwrap();
-    let strikes = std::thread::spawn(move || {
+    let faults = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let field = FaultedCluster::new(cluster);
+            let faulted = FaultedCluster::new(cluster);
             let mut cures = Vec::new();
             for fault in [Fault::Freeze(NodeProcess::Lease), Fault::Kill(NodeProcess::Daemon)] {
                 let one = ScheduledFault { at_ms: 0, for_ms: 2_000, on: FaultTarget::Node(0), fault };
-                match inject(&field, &one).await? {
+                match inject(&faulted, &one).await? {
                     InjectedFault::Hit { undo, .. } => cures.push(undo),
                     InjectedFault::Missed(why) => anyhow::bail!("{why}"),
                 }
             }
             for one in cures {
-                undo(&field, one).await?;
+                undo(&faulted, one).await?;
             }
-            field.cluster.wait_healthy(LONG).await.map(drop)
+            faulted.cluster.wait_healthy(LONG).await.map(drop)
         })
     });
-    let over = until(2 * LONG, "the end of both faults", async || Ok(strikes.is_finished().then_some(())));
+    let over = until(2 * LONG, "the end of both faults", async || Ok(faults.is_finished().then_some(())));
     over.await.unwrap();
-    strikes.join().unwrap().unwrap();
+    faults.join().unwrap().unwrap();
 }
 
 /// The System V segments of a cluster's servers, from line 7 of their `postmaster.pid` (key and

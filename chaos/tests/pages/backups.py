@@ -43,6 +43,16 @@ def run(machine):
     sql(leader, "create schema billing; create table billing.invoices ()", "shop")
     play(n1, drills.command("backup run"))
     play(n1, drills.block("backup drill"))
+
+    def labels():
+        return {row["Backup"] for row in json.loads(n1.run("matriarchctl backup list -f json 2>/dev/null"))}
+
+    before = labels()
+    n1.run("matriarchctl backup run")
+    (newest,) = labels() - before
+    play(healthy(members)[0], backups.command("expire --set"), user="postgres", fill={"LABEL": newest})
+    n1.run("matriarchctl backup check")
+    assert labels() == before
     for host in members:
         host.run("install -d -o postgres /srv/scratch")
     n1.write("drill.yml", drills.file("schedule:"))

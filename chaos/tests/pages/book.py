@@ -10,7 +10,8 @@ from hosts import Failed, until
 
 SOURCE = pathlib.Path(__file__).resolve().parents[3] / "docs/src"
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
-OURS = re.compile(r"(sudo |matriarch(ctl|-chaos)? )")
+# Text in backquotes is a command if it begins like this.
+COMMAND = re.compile(r"(sudo|matriarch(ctl|-chaos)?|systemctl|journalctl|[\w/]*pg_ctl|pgbackrest|openssl) |psql -h")
 # The member still has other work. A person would try again.
 BUSY = re.compile("runs already|already in progress")
 # What the words in capitals stand for, on all pages.
@@ -33,7 +34,7 @@ class Page:
     def __init__(self, name):
         self.name, text = name, (SOURCE / name).read_text()
         self.files = [textwrap.dedent(body) for _, body in BLOCK.findall(text)]
-        scripts = [textwrap.dedent(body) for kind, body in BLOCK.findall(text) if kind == "sh" or OURS.match(body)]
+        scripts = [textwrap.dedent(body) for kind, body in BLOCK.findall(text) if kind == "sh" or COMMAND.match(body)]
         # A block with #! is a file, and not typed.
         self.blocks = [command_lines(script) for script in scripts if not script.startswith("#!")]
         self.quoted = [" ".join(code.split()) for code in BLOCK.sub("", text).split("`")[1::2]]
@@ -58,7 +59,7 @@ class Page:
         """A sentence may name a command without its options. Then a longer one counts."""
         additions = r"^sudo (-u postgres )?|^cargo run --bin | --(?= )| -c \S+\.yml| --user \w+"
         words = [re.sub(additions, "", command) + " " for command in PLAYED]
-        named = [command for command in self.quoted if OURS.match(command) and command not in PLAYED]
+        named = [command for command in self.quoted if COMMAND.match(command) and command not in PLAYED]
         named = [command for command in named if not any(played.startswith(command + " ") for played in words)]
         return list(dict.fromkeys([command for command in sum(self.blocks, []) if command not in PLAYED] + named))
 

@@ -54,7 +54,12 @@ def run(machine):
         name = healthy(members)[1].name
         play(n1, runbook.command(words), "Successfully", fill={"NAME": name, "NODE": name})
     play(n1, runbook.command("pause --wait"))
+    replica = healthy(members)[1]
+    play(replica, runbook.command("systemctl stop matriarch"))
+    play(replica, runbook.command("pg_ctl -D DATA_DIR stop"), "server stopped", user="postgres")
+    replica.run("systemctl start matriarch")
     play(n1, runbook.command("resume --wait"))
+    play(healthy(members)[0], upgrades.command("systemctl restart"))
     for words in ["restart CLUSTER NODE", "restart CLUSTER [NODE]", "handover CLUSTER NODE"]:
         name = healthy(members)[1].name
         play(n1, runbook.command(words), fill={"[NODE]": name, "NODE": name})

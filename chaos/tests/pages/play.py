@@ -17,15 +17,10 @@ import hosts
 
 # Each has its own hosts. Two run at a time.
 PARTS = ["backups", "planned_work", "repairs", "stores", "running_server", "tutorial"]
-# Commands with these words are not played here.
-LEFT_OUT = {
-    "operate/install.md": {"cargo install": "it builds for minutes", "packaging/build": "see packaging/test"},
-    "operate/moving-from-patroni.md": {"systemctl edit": "it is for a service with another KillMode"},
-    "operate/symptoms.md": {"": "see clusters/symptoms.rs"},
-    "operate/breaking.md": dict.fromkeys(
-        ["-- run", "chaos run", "-- report", "canaries", "bench"], "it needs a machine of its own: see the jobs in .github/workflows"
-    ),
-}
+# The chaos harness checks times, so it runs alone.
+LAST_PART = "breaking"
+# clusters/symptoms.rs causes the faults of this page, and plays its commands.
+SYMPTOMS = "operate/symptoms.md"
 PLAYED = "played: "
 
 
@@ -51,14 +46,11 @@ def play_all():
 
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
         passed = list(pool.map(passes, PARTS))
-    if not all(passed):
+    if not all([*passed, passes(LAST_PART)]):
         sys.exit(1)
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
     pages = [book.Page(str(file.relative_to(book.SOURCE))) for file in sorted(files)]
-    missing = [
-        f"{page.name}: {command}" for page in pages for command in page.unplayed()
-        if not any(words in command for words in LEFT_OUT.get(page.name, []))
-    ]
+    missing = [f"{page.name}: {command}" for page in pages if page.name != SYMPTOMS for command in page.unplayed()]
     if missing:
         sys.exit("No part plays these commands. Add them to one:\n" + "\n".join(missing))
     print(f"{len(book.PLAYED)} different commands of {len(pages)} pages were played")

@@ -44,11 +44,16 @@ def run(machine):
     play(n1, install.command("matriarchctl restart"), "Success")
     healthy(members)
 
-    # Patroni's file is that of matriarch, and its service is that of Debian's package.
+    # Patroni's file is that of matriarch, and its service is that of Debian's package without KillMode.
     for host in members:
         host.run(f"install -D -o postgres -m 600 {FILE} /etc/patroni/config.yml")
         host.run(f"ln -s {machine.patroni}ctl /usr/local/bin")
         host.write("/etc/systemd/system/patroni.service", PATRONI_SERVICE.format(patroni=machine.patroni))
+        play(host, moving.block("KillMode"), "KillMode=control-group")
+        edit_service = moving.command("systemctl edit")
+        host.write("override.conf", "[Service]\nKillMode=process\n")
+        in_editor = f"script -qec '{edit_service}' /dev/null".replace("sudo", 'sudo EDITOR="cp /tmp/override.conf"')
+        play(host, edit_service, fill={edit_service: in_editor})
         play(host, moving.block("KillMode"), "KillMode=process")
     leader, replica = healthy(members)
     started = sql(leader, "select pg_postmaster_start_time()")
@@ -89,6 +94,9 @@ def run(machine):
     play(replica, security.command("--generate-config"), user="postgres", fill={"FILE": "new.yml"})
     play(n1, security.command("check FILE"), "can be used", user="postgres", fill={"FILE": FILE})
     play(n1, security.command("new-secret"))
+    play(n1, Page("concepts/store.md").command("openssl rand"))
+    n1.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=alice -keyout alice.key -out alice.pem")
+    play(n1, Page("concepts/data-directory.md").command("openssl x509"), "Fingerprint=")
 
     # The runbook: no member leads, and a password must be changed.
     make_leader(members, n2)
@@ -105,7 +113,6 @@ def run(machine):
 PATRONI_SERVICE = """[Service]
 User=postgres
 ExecStart={patroni} /etc/patroni/config.yml
-KillMode=process
 Restart=on-failure
 [Install]
 WantedBy=multi-user.target

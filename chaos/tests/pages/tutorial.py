@@ -1,4 +1,4 @@
-"""The tutorial and the night of GitLab, as an ordinary user. The programs are built already."""
+"""The tutorial, as an ordinary user. The programs are built already."""
 
 import re
 
@@ -50,7 +50,3 @@ def run(machine):
     typed("cd ~/tutorial\nfor")
     settled()
     typed("[h]aproxy -D")
-
-    harness = Page("operate/breaking.md")
-    built = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos"}
-    play(host, [harness.command("-- list"), harness.command("-- gitlab-2017")], user="reader", fill=built)

@@ -112,15 +112,7 @@ impl WalArchive<'_> {
             if self.has(&name).await? {
                 break;
             }
-            let (from, to) = (self.paths.wal().join(&name), self.folder.join(&name));
-            // A checkpoint can recycle the segment while it is read. It renames the file first.
-            let copied = off_loop(move || match fs::copy(&from, &to) {
-                Ok(_) if from.exists() => Ok(true),
-                Ok(_) => files::remove(&to).map(|_| false),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-                Err(error) => Err(error),
-            });
-            if !copied.await.with_context(|| format!("copying {name}"))? {
+            if !archive::copy_segment(self.paths, &name, self.folder.join(&name)).await? {
                 return Ok(Some(name));
             }
             self.send(&name).await?;

@@ -1,6 +1,6 @@
 //! Runs pgBackRest: writes its settings, reads its catalogue, starts its commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -112,6 +112,12 @@ struct StoredSize {
     #[serde(default)]
     size: Option<u64>,
     delta: u64,
+}
+
+/// An entry in the output of `repo-ls`. A folder has no time.
+#[derive(Debug, Deserialize)]
+struct ListedFile {
+    time: Option<u64>,
 }
 
 impl PgBackRest {
@@ -238,10 +244,24 @@ impl PgBackRest {
         let backups: Vec<BackupEntry> =
             found.backup.into_iter().filter(is_own).map(StanzaBackup::entry).collect();
         // While the store is down, the backups go on.
-        if let Ok(known) = known {
-            known.check(&self.repository, Some(newest(&backups)))?;
+        if let Ok(known) = known
+            && known.check(&self.repository, Some(newest(&backups))).is_err()
+        {
+            // An operator may have expired the newest backup, because it was damaged.
+            known.check_history(&self.repository, &self.history().await?)?;
         }
         Ok(backups)
+    }
+
+    /// Returns when each backup was complete, also one that was expired since, in seconds since 1970.
+    /// pgBackRest keeps a copy of each manifest in `backup.history`.
+    async fn history(&self) -> anyhow::Result<Vec<u64>> {
+        let folder = format!("backup/{}/backup.history", self.stanza);
+        let list = self.command("repo-ls").args(["--repo=1", "--recurse", "--output=json", &folder]);
+        let listed = list.succeed(SHORT).await.context("listing the history of the backups")?;
+        let files: BTreeMap<String, ListedFile> = serde_json::from_str(without_warnings(&listed.text()))
+            .context("the history of the backups cannot be read")?;
+        Ok(files.into_values().filter_map(|file| file.time).collect())
     }
 
     /// Makes a backup, with the files of the replica on this host if there is one. `progress` receives
@@ -377,7 +397,7 @@ fn ignored(errors: &str) -> String {
 /// Skips the warnings before the JSON. pgBackRest 2.60 prints those about its settings to the standard
 /// output (findings/pgbackrest-warning-in-json.sh).
 fn without_warnings(text: &str) -> &str {
-    text.find("\n[").filter(|_| !text.starts_with('[')).and_then(|at| text.get(at..)).unwrap_or(text)
+    text.lines().find(|line| line.starts_with(['[', '{'])).unwrap_or(text)
 }
 
 fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {

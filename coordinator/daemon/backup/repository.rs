@@ -9,6 +9,9 @@ use dcs::{Dcs, RecordKey, SystemId};
 
 use crate::jobs::JobContext;
 
+/// The longest time from the end of a backup until its manifest is written.
+const MANIFEST_SECONDS: u64 = 600;
+
 /// The repositories in which this cluster has made backups. The value is the end of the newest
 /// backup, in seconds since 1970, or 0 if there was none yet.
 #[derive(Debug, Default)]
@@ -58,6 +61,18 @@ impl Repositories {
         }
     }
 
+    /// Checks that the newest backup of this cluster was in this repository, though it is gone now.
+    /// `written` has the time of each manifest that the repository has ever had, in seconds since 1970.
+    ///
+    /// # Errors
+    /// If it is another folder than before.
+    pub fn check_history(&self, repository: &str, written: &[u64]) -> Result<(), WrongRepository> {
+        let known = self.0.get(repository).copied().unwrap_or_default();
+        // The files of a later copy of an old repository have later times.
+        let of_newest = written.iter().copied().find(|time| (known..known + MANIFEST_SECONDS).contains(time));
+        self.check(repository, of_newest)
+    }
+
     /// Writes the newest backup of this repository into the store, if it is not there yet.
     ///
     /// # Errors
@@ -98,6 +113,9 @@ mod tests {
         assert!(known.check("/new", None).is_err(), "it was prepared by another member");
         assert!(known.check("/backups", Some(500)).is_ok() && known.check("/backups", Some(600)).is_ok());
         assert!(known.check("/new", Some(0)).is_ok() && known.check("/never-used", None).is_ok());
+        assert!(known.check_history("/backups", &[400, 501]).is_ok(), "the newest one was expired");
+        assert!(known.check_history("/backups", &[400]).is_err(), "an old copy");
+        assert!(known.check_history("/backups", &[9000]).is_err(), "an old copy that was copied again");
         assert!(Repositories::parse("").is_err(), "unreadable is not empty");
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use config::{VersionFeature, quantity};
 use coordinator::Upstream;
 use dcs::{Lsn, Timeline};
@@ -466,6 +466,27 @@ pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow:
     off_loop(move || files::remove(&to)).await?;
     ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
     Ok(output.code == Some(0))
+}
+
+/// Copies a segment of `pg_wal`, so that no checkpoint recycles it while it is archived. Returns false if
+/// this server does not have it any more.
+///
+/// # Errors
+/// If the copy fails. No part of it stays then.
+pub async fn copy_segment(paths: &Paths, name: &str, to: PathBuf) -> anyhow::Result<bool> {
+    let segment = paths.wal().join(name);
+    let copied = off_loop(move || {
+        // A checkpoint renames a segment before it recycles it.
+        let is_whole = match fs::copy(&segment, &to) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !segment.try_exists()? => Ok(false),
+            copied => copied.and_then(|_| segment.try_exists()),
+        };
+        if !matches!(is_whole, Ok(true)) {
+            files::remove(&to)?;
+        }
+        is_whole
+    });
+    copied.await.with_context(|| format!("copying {name}"))
 }
 
 /// Archives one WAL segment. Returns false if the command fails.

@@ -1,10 +1,7 @@
 //! Watches the archive of a primary that has the operator's own `archive_command`. With the section
 //! `backup`, the folder `backup` does the same.
 
-use std::fs;
-use std::io;
-
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use dcs::Timeline;
 
 use super::{JobContext, archive};
@@ -96,24 +93,18 @@ async fn close_gap(
     for number in (0..last.at.0 / size).rev().take(SEGMENTS) {
         let of = history.iter().find(|switch| switch.at.0 / size > number).unwrap_or(last).timeline;
         let name = waldump::segment_name(of, number, size);
-        let (segment, copy) = (paths.wal().join(&name), paths.wal().join(COPY));
+        let copy = paths.wal().join(COPY);
         if let Some(fetch) = &fetch
             && archive::has(paths, fetch, &name, copy.clone()).await?
         {
             break;
         }
-        let to = copy.clone();
-        // A checkpoint renames a segment before it recycles it.
-        let copied = off_loop(move || match fs::copy(&segment, &to) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            copied => copied.and(segment.try_exists()),
-        });
-        let is_here = copied.await.with_context(|| format!("copying {name}"));
-        let command = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}"));
-        let sent = if matches!(is_here, Ok(true)) { Some(command.run(archive::ARCHIVE).await) } else { None };
+        if !archive::copy_segment(paths, &name, copy.clone()).await? {
+            break;
+        }
+        let sent = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}")).run(archive::ARCHIVE).await;
         off_loop(move || files::remove(&copy)).await?;
-        is_here?;
-        let Some(sent) = sent.transpose()? else { break };
+        let sent = sent?;
         if sent.code != Some(0) {
             // Without `restore_command`, only this refusal says that the archive has the segment.
             ensure!(fetch.is_none(), "the archive does not take {name}: {}", sent.tail());

@@ -1,0 +1,12 @@
+"""The chaos harness, as an ordinary user. The programs are built already."""
+
+from book import Page, play
+
+
+def run(machine):
+    (host,) = machine.boot(laptop=1)
+    host.run("useradd -m reader")
+    host.run("cd", user="reader")
+    page = Page("operate/breaking.md")
+    fill = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos", "30m": "20s"}
+    print(play(host, page.block("-- list") + page.block("-- gitlab-2017"), user="reader", fill=fill))
