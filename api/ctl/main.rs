@@ -68,7 +68,7 @@ fn hash_password() -> anyhow::Result<()> {
         bail!("this password is shorter than 8 letters: choose a longer one");
     }
     let hash = api::identity::hash(&password).context("the system provides no random numbers")?.to_string();
-    report::tell(|| hash.clone().into(), &hash)
+    report::result(|| hash.clone().into(), &hash)
 }
 
 fn run_with(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> {
@@ -76,10 +76,10 @@ fn run_with(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> 
         .enable_all()
         .build()
         .context("the system gives no resources to run")?;
-    runtime.block_on(obey(settings, command))
+    runtime.block_on(run_command(settings, command))
 }
 
-async fn obey(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> {
+async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow::Result<()> {
     let open = |cluster: &Option<String>| {
         let cluster = cluster.clone();
         async move { ClusterAccess::open(settings, cluster.as_deref()).await }

@@ -17,7 +17,7 @@ use http::{HeaderMap, Method};
 
 use crate::MEMBER_SECRET;
 use crate::failed_logins::FailedLogins;
-use crate::identity::{self, CallerIdentity, same};
+use crate::identity::{self, CallerIdentity, is_equal};
 use crate::password_queue::PasswordQueue;
 use crate::response::HttpResponse;
 use crate::routes::Endpoint;
@@ -25,7 +25,7 @@ use crate::server::ServerSettings;
 use crate::state::{ApiState, Caller};
 
 /// Timeout for resolving host names.
-const RESOLVE: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a call was refused, with Patroni's status codes and texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -157,7 +157,7 @@ impl AccessRules {
             allowlist.iter().filter_map(|entry| IpNetwork::read(entry)).collect();
         let names = allowlist.iter().filter(|entry| IpNetwork::read(entry).is_none());
         let asked: Vec<_> = names.map(|name| (name, resolving(name.clone()))).collect();
-        let end = Moment::now() + RESOLVE;
+        let end = Moment::now() + RESOLVE_TIMEOUT;
         for (entry, answer) in asked {
             let found = answer.recv_timeout(Moment::now().until(end));
             match found.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
@@ -207,7 +207,7 @@ impl AccessRules {
         }
         let shared = |how| Ok(AllowedCaller { identity: CallerIdentity::anonymous(), how });
         let given = shown.authorization.map(|header| header.strip_prefix(b"Basic ").unwrap_or_default());
-        if self.password.as_ref().zip(given).is_some_and(|(known, given)| same(known.as_bytes(), given)) {
+        if self.password.as_ref().zip(given).is_some_and(|(known, given)| is_equal(known.as_bytes(), given)) {
             return shared("with the login of restapi.authentication");
         }
         // A known user name is checked only with that user's password, even if other credentials
@@ -217,7 +217,7 @@ impl AccessRules {
         let shows = |user: &&RestUser| caller.certificate.is_some() && user.certificate == caller.certificate;
         let user = match (&login, named) {
             (Some((_, password)), Some(user)) => {
-                if !self.passwords.fits(password, user.password.as_ref(), address).await? {
+                if !self.passwords.check_password(password, user.password.as_ref(), address).await? {
                     return Err(AccessDenied::WrongPassword);
                 }
                 Some(user)
@@ -230,7 +230,7 @@ impl AccessRules {
                 how: "as a user of matriarch.users",
             });
         }
-        if shows_secret(shown, view) {
+        if has_secret(shown, view) {
             return shared("with the secret of the members");
         }
         let runs_patroni = view.is_some_and(|view| view.patroni_members().next().is_some());
@@ -241,7 +241,7 @@ impl AccessRules {
         {
             // Answer an unknown name like a wrong password, and after the same time. Otherwise the
             // answer would reveal valid names.
-            self.passwords.fits(password, None, address).await?;
+            self.passwords.check_password(password, None, address).await?;
             return Err(AccessDenied::WrongPassword);
         }
         match (&self.password, given) {
@@ -288,11 +288,11 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Result<HttpResponse, AccessDenied> {
     let what = format!("{} {}", request.method(), request.uri().path());
-    let (address, looks) = (caller.address.to_canonical(), is_look(request.method()));
+    let (address, looks) = (caller.address.to_canonical(), is_read_only(request.method()));
     let passed = admit(&node, endpoint, caller, request.headers(), looks).await;
     let AllowedCaller { identity, how } = passed.inspect_err(|why| {
         let mut refusals = node.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = refusals.news(&format!("a REST call was refused: {why}"), Moment::now()) {
+        if let Some(line) = refusals.line_to_log(&format!("a REST call was refused: {why}"), Moment::now()) {
             tracing::warn!("{line}. It was {what} from {address}");
         }
     })?;
@@ -326,7 +326,7 @@ async fn admit(
         CallCredentials { authorization: header(AUTHORIZATION.as_str()), secret: header(MEMBER_SECRET) };
     // Count only passwords. The secret is too long to be guessed, and members must always get through.
     let failed_logins = Some(&node.failed_logins)
-        .filter(|_| shown.authorization.is_some() && !shows_secret(shown, view.as_deref()));
+        .filter(|_| shown.authorization.is_some() && !has_secret(shown, view.as_deref()));
     let known = |failed_logins: &std::sync::Mutex<FailedLogins>| {
         failed_logins
             .lock()
@@ -351,12 +351,12 @@ async fn admit(
 }
 
 /// True if the call has the secret of the members.
-fn shows_secret(shown: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
+fn has_secret(shown: CallCredentials<'_>, view: Option<&ClusterView>) -> bool {
     let secret = view.and_then(|view| view.protection.secret.as_ref());
-    secret.zip(shown.secret).is_some_and(|(known, given)| same(known.reveal().as_bytes(), given))
+    secret.zip(shown.secret).is_some_and(|(known, given)| is_equal(known.reveal().as_bytes(), given))
 }
 
-fn is_look(method: &Method) -> bool {
+fn is_read_only(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
@@ -405,7 +405,8 @@ async fn is_member(caller: IpAddr, view: Option<&ClusterView>) -> bool {
             }
             continue;
         }
-        let resolved = tokio::time::timeout(RESOLVE, tokio::net::lookup_host((host.as_str(), port))).await;
+        let resolved =
+            tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host.as_str(), port))).await;
         if let Ok(Ok(mut addresses)) = resolved
             && addresses.any(|address| address.ip().to_canonical() == caller)
         {

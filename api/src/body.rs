@@ -12,7 +12,7 @@ use crate::command::CommandReply;
 /// Maximum size of a body, in bytes.
 const LIMIT: usize = 1024 * 1024;
 /// Timeout for receiving a body.
-const DEADLINE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A JSON object that is not empty.
 pub(crate) struct RequiredBody(pub(crate) Map<String, Value>);
@@ -54,7 +54,7 @@ async fn object(request: Request, optional: bool) -> Result<Map<String, Value>, 
     }
     let wanted = wanted(request.uri().path());
     let whole = axum::body::to_bytes(request.into_body(), LIMIT);
-    let bytes = match tokio::time::timeout(DEADLINE, whole).await {
+    let bytes = match tokio::time::timeout(TIMEOUT, whole).await {
         Err(_) => return refuse(408),
         Ok(Err(_)) => return refuse(400),
         Ok(Ok(bytes)) => bytes,

@@ -27,7 +27,7 @@ use crate::{MATRIARCH_VERSION, MEMBER_SECRET, routes};
 /// Maximum size of an answer, in bytes.
 const ANSWER_LIMIT: usize = 16 * 1024 * 1024;
 /// Maximum timeout for opening a connection.
-const CONNECT: Duration = Duration::from_secs(5);
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of open connections to keep per host.
 const KEPT: usize = 2;
 
@@ -145,7 +145,7 @@ impl RestClient {
     }
 
     /// Sends the members' secret with all protected calls from now on, also from clones.
-    pub fn show_secret(&self, secret: &Secret) {
+    pub fn set_secret(&self, secret: &Secret) {
         let value = HeaderValue::from_str(secret.reveal()).ok().map(|mut value| {
             value.set_sensitive(true);
             value
@@ -217,13 +217,13 @@ impl ClientPool {
         let request = || self.request(&uri, authority, &method, body, secret).map_err(|_| bad());
         let origin = format!("{}{authority}", if secure { "s:" } else { "p:" });
         if method == Method::GET
-            && let Some(line) = self.kept(&origin)
+            && let Some(line) = self.idle_connection(&origin)
             && let Ok(answer) = self.exchange(&origin, line, request()?).await
         {
             return Ok(answer);
         }
         let line = self
-            .dial(host, port, secure)
+            .connect(host, port, secure)
             .await
             .map_err(|source| CallError::Connect { url: url.to_owned(), source })?;
         self.exchange(&origin, line, request()?)
@@ -260,8 +260,8 @@ impl ClientPool {
         request.body(Full::new(Bytes::from(body.unwrap_or_default())))
     }
 
-    async fn dial(&self, host: &str, port: u16, secure: bool) -> std::io::Result<HttpConnection> {
-        let stream = tokio::time::timeout(CONNECT, TcpStream::connect((host, port))).await??;
+    async fn connect(&self, host: &str, port: u16, secure: bool) -> std::io::Result<HttpConnection> {
+        let stream = tokio::time::timeout(MAX_CONNECT_TIMEOUT, TcpStream::connect((host, port))).await??;
         stream.set_nodelay(true)?;
         if !secure {
             return open(stream).await;
@@ -295,7 +295,7 @@ impl ClientPool {
         Ok(answer)
     }
 
-    fn kept(&self, origin: &str) -> Option<HttpConnection> {
+    fn idle_connection(&self, origin: &str) -> Option<HttpConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.get_mut(origin)?.pop()
     }

@@ -51,7 +51,7 @@ pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) 
         return status_page::page();
     }
     let check = |status: &NodeStatus| health::check(uri.path(), query(&uri), status, Moment::now());
-    node.started(|status| check(status) == health::FINE).await;
+    node.wait_for_start(|status| check(status) == health::FINE).await;
     node.renew_claim().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);
@@ -71,7 +71,7 @@ pub(crate) async fn patroni(State(node): GetState, method: Method, uri: Uri) -> 
     // Without a leader, Patroni's members ask for these positions too, and do not write `?fresh`.
     let elects = query(&uri) == "fresh" || node.view().is_none_or(|view| view.leader.is_none());
     match method {
-        Method::GET if elects => node.look().await,
+        Method::GET if elects => node.refresh_now().await,
         Method::GET => node.refresh().await,
         _ => {}
     }
@@ -128,7 +128,7 @@ pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -
                 "since must be a time with its zone, such as ?since=2026-11-20T09:04:00Z",
             );
         }
-        (last, since) => Some(node.recollection.tell(last.flatten(), since.flatten())),
+        (last, since) => Some(node.recollection.latest(last.flatten(), since.flatten())),
     };
     response::json(200, documents::why(&known.status, history.as_deref()))
 }

@@ -17,7 +17,7 @@ use crate::status::{NodeStatus, PostgresRole, PostgresState, WalPosition};
 pub const PRIMARY_STALE: Duration = Duration::from_secs(5);
 
 /// If the last check is older than this, a request starts the next one.
-pub(crate) const AGING: Duration = Duration::from_millis(600);
+pub(crate) const REFRESH_AFTER: Duration = Duration::from_millis(600);
 
 /// Status code of a successful check.
 pub const FINE: u16 = 200;
@@ -70,8 +70,8 @@ pub fn check(path: &str, query: &str, status: &NodeStatus, now: Moment) -> u16 {
 pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
     let primary =
         status.postgres.role == PostgresRole::Primary && status.postgres.state == PostgresState::Running;
-    let patience = status.settings.loop_wait + status.settings.ttl * if primary { 1 } else { 2 };
-    code(status.settings.pause || status.last_cycle + patience > now)
+    let time_limit = status.settings.loop_wait + status.settings.ttl * if primary { 1 } else { 2 };
+    code(status.settings.pause || status.last_cycle + time_limit > now)
 }
 
 /// `/readiness`: succeeds for the leader, and for a replica that streams without too much lag.

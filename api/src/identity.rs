@@ -61,8 +61,8 @@ pub fn fingerprint(certificate: &[u8]) -> [u8; 32] {
 
 /// Checks a password. The hash defines how much memory and time this needs.
 #[must_use]
-pub fn fits(password: &str, known: &PasswordHash) -> bool {
-    made(password, known).is_some_and(|made| same(&made, &known.hash))
+pub fn matches_password(password: &str, known: &PasswordHash) -> bool {
+    made(password, known).is_some_and(|made| is_equal(&made, &known.hash))
 }
 
 /// Returns a hash that matches no password, and needs the same time to check as a new one.
@@ -99,7 +99,7 @@ fn made(password: &str, known: &PasswordHash) -> Option<Vec<u8>> {
 
 /// Returns a random number. `None` if the system provides none.
 #[must_use]
-pub fn chance() -> Option<u128> {
+pub fn random() -> Option<u128> {
     let mut bytes = [0; 16];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes).ok()?;
     Some(u128::from_le_bytes(bytes))
@@ -109,11 +109,11 @@ pub fn chance() -> Option<u128> {
 /// provides no random numbers.
 #[must_use]
 pub fn new_secret() -> Option<Secret> {
-    Some(Secret::new(format!("{:032x}{:032x}", chance()?, chance()?)))
+    Some(Secret::new(format!("{:032x}{:032x}", random()?, random()?)))
 }
 
 /// Compares two texts. The time does not depend on their content, so it reveals nothing.
-pub(crate) fn same(left: &[u8], right: &[u8]) -> bool {
+pub(crate) fn is_equal(left: &[u8], right: &[u8]) -> bool {
     let differences = left.iter().zip(right).fold(0u8, |all, (a, b)| all | (a ^ b));
     std::hint::black_box(differences) == 0 && left.len() == right.len()
 }
@@ -127,8 +127,8 @@ mod tests {
     fn the_hash_is_that_of_the_reference() {
         let known = "$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc";
         let known = PasswordHash::parse(known).unwrap();
-        assert!(fits("password", &known));
-        assert!(!fits("differentpassword", &known));
+        assert!(matches_password("password", &known));
+        assert!(!matches_password("differentpassword", &known));
     }
 
     #[test]
@@ -136,9 +136,9 @@ mod tests {
         let (one, other) = (hash("open sesame").unwrap(), hash("open sesame").unwrap());
         assert_ne!(one, other);
         let read = PasswordHash::parse(&one.to_string()).unwrap();
-        assert!(fits("open sesame", &read) && fits("open sesame", &other));
+        assert!(matches_password("open sesame", &read) && matches_password("open sesame", &other));
         for wrong in ["", "open sesam", "open sesame ", "Open sesame"] {
-            assert!(!fits(wrong, &read), "{wrong:?}");
+            assert!(!matches_password(wrong, &read), "{wrong:?}");
         }
     }
 
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn passwords_compare_whole() {
-        assert!(same(b"abc", b"abc"));
-        assert!(!same(b"abc", b"abcd"));
-        assert!(!same(b"abc", b"abd"));
-        assert!(!same(b"", b"a"));
+        assert!(is_equal(b"abc", b"abc"));
+        assert!(!is_equal(b"abc", b"abcd"));
+        assert!(!is_equal(b"abc", b"abd"));
+        assert!(!is_equal(b"", b"a"));
     }
 }

@@ -19,7 +19,7 @@ use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::{documents, health, metrics, wall_clock};
 
 /// The other members are asked at most once in this time, however many pages are open.
-const PAUSE: Duration = Duration::from_secs(5);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the leader does not serve clients yet. That usually ends at once.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for the answer of a member.
@@ -232,7 +232,7 @@ impl ReportCache {
             let url = format!("{}/report", member.api_url.as_deref()?.trim_end_matches("/patroni"));
             Some(async move { (name, client.ask("GET", &url, None, TIMEOUT).await) })
         });
-        let (mut others, mut pause) = (OtherMembers::default(), PAUSE);
+        let (mut others, mut pause) = (OtherMembers::default(), MIN_POLL_INTERVAL);
         let is_primary = |name: &NodeName| {
             view.leader.as_ref().is_some_and(|leader| leader.name == *name)
                 && view.members.get(name).is_some_and(|member| member.role != "standby_leader")

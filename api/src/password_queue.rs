@@ -29,7 +29,7 @@ struct QueuePlace(WaitingClients, IpAddr);
 
 impl PasswordQueue {
     /// Checks a password. If none is configured, returns false after the same time.
-    pub(crate) async fn fits(
+    pub(crate) async fn check_password(
         &self,
         password: &str,
         known: Option<&PasswordHash>,
@@ -41,7 +41,7 @@ impl PasswordQueue {
         // This is slow, so use another thread. Health checks are answered meanwhile. The thread keeps
         // the turn, because it goes on if the client closes the connection.
         let fits = tokio::task::spawn_blocking(move || {
-            let fits = identity::fits(&password, &hash);
+            let fits = identity::matches_password(&password, &hash);
             drop((turn, place));
             fits
         });
@@ -83,7 +83,8 @@ mod tests {
     fn clients_that_leave_start_no_second_check() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
         let queue = PasswordQueue::default();
-        let check = |from: u8| queue.fits("guess", None, IpAddr::from([10, 0, 0, from])).now_or_never();
+        let check =
+            |from: u8| queue.check_password("guess", None, IpAddr::from([10, 0, 0, from])).now_or_never();
         runtime.block_on(async {
             let (release, wait) = mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || wait.recv());

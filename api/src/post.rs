@@ -21,31 +21,31 @@ use crate::{cluster_settings, parse_request, wall_clock};
 type PostState = State<Arc<ApiState>>;
 
 pub(crate) async fn switchover(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
-    node.carry_out(parse_request::handover(false, &body, node.paused(), wall_clock::now())).await
+    node.send_command(parse_request::handover(false, &body, node.paused(), wall_clock::now())).await
 }
 
 pub(crate) async fn failover(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
-    node.carry_out(parse_request::handover(true, &body, node.paused(), wall_clock::now())).await
+    node.send_command(parse_request::handover(true, &body, node.paused(), wall_clock::now())).await
 }
 
 pub(crate) async fn cancel_switchover(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::CancelSwitchover)).await
+    node.send_command(Ok(RestCommand::CancelSwitchover)).await
 }
 
 pub(crate) async fn restart(State(node): PostState, OptionalBody(body): OptionalBody) -> CommandReply {
-    node.carry_out(parse_request::restart(&body, node.paused(), wall_clock::now())).await
+    node.send_command(parse_request::restart(&body, node.paused(), wall_clock::now())).await
 }
 
 pub(crate) async fn cancel_restart(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::CancelRestart)).await
+    node.send_command(Ok(RestCommand::CancelRestart)).await
 }
 
 pub(crate) async fn reload(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::Reload)).await
+    node.send_command(Ok(RestCommand::Reload)).await
 }
 
 pub(crate) async fn reinitialize(State(node): PostState, OptionalBody(body): OptionalBody) -> CommandReply {
-    node.carry_out(Ok(parse_request::reinitialize(&body))).await
+    node.send_command(Ok(parse_request::reinitialize(&body))).await
 }
 
 pub(crate) async fn patch_config(
@@ -58,7 +58,7 @@ pub(crate) async fn patch_config(
     let mut after = before.clone();
     merge(&mut after, &change);
     permitted(&node, &by, &before, &after, &changed)?;
-    Ok(node.carry_out(Ok(RestCommand::PatchConfig(change))).await)
+    Ok(node.send_command(Ok(RestCommand::PatchConfig(change))).await)
 }
 
 pub(crate) async fn put_config(
@@ -69,7 +69,7 @@ pub(crate) async fn put_config(
 ) -> Result<CommandReply, CommandReply> {
     let after = Value::Object(body);
     permitted(&node, &by, &shared_settings(&node), &after, &changed)?;
-    Ok(node.carry_out(Ok(RestCommand::PutConfig(after))).await)
+    Ok(node.send_command(Ok(RestCommand::PutConfig(after))).await)
 }
 
 /// The cluster's settings, as last read from the store.
@@ -105,7 +105,7 @@ fn permitted(
 ) -> Result<(), CommandReply> {
     // Each call has its own value, so it is still empty.
     let _ = changed.0.set(command_settings::differences(before, after).join(", "));
-    if let Some(path) = command_settings::powerful_change(before, after)
+    if let Some(path) = command_settings::privileged_change(before, after)
         && by.right < UserRight::Approve
         && node.policy.load().access.has_approvers()
     {
@@ -129,21 +129,21 @@ pub(crate) async fn failsafe(State(node): PostState, request: Request) -> Result
         return Err(CommandReply::text(502, ""));
     }
     let RequiredBody(body) = RequiredBody::from_request(request, &()).await?;
-    Ok(node.carry_out(Ok(RestCommand::Failsafe(Value::Object(body)))).await)
+    Ok(node.send_command(Ok(RestCommand::Failsafe(Value::Object(body)))).await)
 }
 
 pub(crate) async fn leave_running(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::LeaveRunning)).await
+    node.send_command(Ok(RestCommand::LeaveRunning)).await
 }
 
 pub(crate) async fn detach_request(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
-    node.carry_out(parse_request::detach_request(&body)).await
+    node.send_command(parse_request::detach_request(&body)).await
 }
 
 /// Only the daemon can read the quarantine, so the command goes to the node.
 pub(crate) async fn quarantine(State(node): PostState, uri: Uri) -> CommandReply {
     let entry = uri.path().trim_start_matches('/').split_once('/').map(|(_, entry)| entry.to_owned());
-    node.carry_out(Ok(RestCommand::Quarantine(entry.filter(|entry| !entry.is_empty())))).await
+    node.send_command(Ok(RestCommand::Quarantine(entry.filter(|entry| !entry.is_empty())))).await
 }
 
 pub(crate) async fn backup(State(node): PostState, RequiredBody(body): RequiredBody) -> CommandReply {
@@ -151,15 +151,15 @@ pub(crate) async fn backup(State(node): PostState, RequiredBody(body): RequiredB
     let work = text("work").unwrap_or_else(|| "full".to_owned());
     let reuse = body.get("reuse").and_then(Value::as_bool) == Some(true);
     let restore = RestoreRequest { to: text("to"), backup: text("backup"), into: text("into"), reuse };
-    node.carry_out(Ok(RestCommand::Backup { work, restore })).await
+    node.send_command(Ok(RestCommand::Backup { work, restore })).await
 }
 
 pub(crate) async fn audit(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::Audit)).await
+    node.send_command(Ok(RestCommand::Audit)).await
 }
 
 pub(crate) async fn approvals(State(node): PostState) -> CommandReply {
-    node.carry_out(Ok(RestCommand::Consult(ApprovalCommand::List))).await
+    node.send_command(Ok(RestCommand::Consult(ApprovalCommand::List))).await
 }
 
 pub(crate) async fn ask(
@@ -167,7 +167,7 @@ pub(crate) async fn ask(
     Extension(by): Extension<CallerIdentity>,
     RequiredBody(body): RequiredBody,
 ) -> CommandReply {
-    node.carry_out(parse_request::ask(by, &body)).await
+    node.send_command(parse_request::ask(by, &body)).await
 }
 
 pub(crate) async fn agree(
@@ -175,7 +175,7 @@ pub(crate) async fn agree(
     Extension(by): Extension<CallerIdentity>,
     RequiredBody(body): RequiredBody,
 ) -> CommandReply {
-    node.carry_out(parse_request::agree(by, &body)).await
+    node.send_command(parse_request::agree(by, &body)).await
 }
 
 pub(crate) async fn sigterm() -> CommandReply {

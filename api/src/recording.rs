@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The file format of this version.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 /// The current file.
 pub const NEW: &str = "decisions.jsonl";
 /// The previous file.
@@ -179,7 +179,7 @@ impl RecentDecisions {
     }
 
     /// Adds the decisions from before the last restart at the beginning.
-    pub fn precede(&self, earlier: impl DoubleEndedIterator<Item = DecisionSummary>) {
+    pub fn prepend(&self, earlier: impl DoubleEndedIterator<Item = DecisionSummary>) {
         self.with(|known| {
             let room = REMEMBERED.saturating_sub(known.len());
             earlier.rev().take(room).for_each(|entry| known.push_front(entry));
@@ -188,7 +188,7 @@ impl RecentDecisions {
 
     /// Returns the latest decisions, oldest first: at most `last`, and none before `since`.
     #[must_use]
-    pub fn tell(&self, last: Option<usize>, since: Option<Timestamp>) -> Vec<DecisionSummary> {
+    pub fn latest(&self, last: Option<usize>, since: Option<Timestamp>) -> Vec<DecisionSummary> {
         self.with(|known| {
             let skipped = known.len().saturating_sub(last.unwrap_or(REMEMBERED));
             let asked = known.iter().skip(skipped);
@@ -266,14 +266,14 @@ mod tests {
     fn the_memory_is_bounded_and_tells_the_last_decisions_oldest_first() {
         let memory = RecentDecisions::default();
         memory.add(entry(5));
-        memory.precede([entry(1), entry(2)].into_iter());
-        assert_eq!(memory.tell(None, None), [entry(1), entry(2), entry(5)]);
-        assert_eq!(memory.tell(Some(2), None), [entry(2), entry(5)]);
+        memory.prepend([entry(1), entry(2)].into_iter());
+        assert_eq!(memory.latest(None, None), [entry(1), entry(2), entry(5)]);
+        assert_eq!(memory.latest(Some(2), None), [entry(2), entry(5)]);
         let since = "2026-11-21T02:00:02Z".parse().unwrap();
-        assert_eq!(memory.tell(None, Some(since)), [entry(2), entry(5)]);
+        assert_eq!(memory.latest(None, Some(since)), [entry(2), entry(5)]);
         (0..REMEMBERED).for_each(|_| memory.add(entry(9)));
-        assert_eq!(memory.tell(None, None), vec![entry(9); REMEMBERED]);
-        memory.precede([entry(1)].into_iter());
-        assert_eq!(memory.tell(None, None).len(), REMEMBERED);
+        assert_eq!(memory.latest(None, None), vec![entry(9); REMEMBERED]);
+        memory.prepend([entry(1)].into_iter());
+        assert_eq!(memory.latest(None, None).len(), REMEMBERED);
     }
 }

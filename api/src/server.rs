@@ -45,7 +45,7 @@ const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a TLS handshake.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a failed health check waits after another daemon was replaced.
-const START: Duration = Duration::from_secs(5);
+const START_GRACE: Duration = Duration::from_secs(5);
 /// Timeout for running requests when the server stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -110,7 +110,7 @@ pub struct ServerInputs {
     pub node: mpsc::Sender<PendingCommand>,
     /// Notified if a client reads `/patroni` and the status is old. The node then checks PostgreSQL
     /// and updates the status. If `None`, `/patroni` never waits.
-    pub look: Option<Arc<Notify>>,
+    pub refresh: Option<Arc<Notify>>,
     /// The latest decisions of the node.
     pub recollection: RecentDecisions,
 }
@@ -195,7 +195,7 @@ impl RestServer {
         let tls = settings.tls.as_ref().map(tls::server).transpose()?.map(Arc::new);
         let policy = policy(settings)?;
         let former = former.filter(|former| is_at(former, &settings.listen));
-        let starting = former.is_some().then(|| Moment::now() + START);
+        let starting = former.is_some().then(|| Moment::now() + START_GRACE);
         let listener = former.map_or_else(|| listen(&settings.listen), Ok)?;
         let api_state = ApiState::new(inputs, policy, starting);
         let (move_to, moved) = mpsc::unbounded_channel();
@@ -386,7 +386,7 @@ async fn stopped(flag: &mut watch::Receiver<bool>) {
 ///
 /// # Errors
 /// [`ServerError`] with the wrong setting.
-pub fn examine(settings: &ServerSettings) -> Result<(), ServerError> {
+pub fn check_settings(settings: &ServerSettings) -> Result<(), ServerError> {
     settings.tls.as_ref().map(tls::server).transpose()?;
     policy(settings).map(drop)
 }

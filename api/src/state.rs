@@ -22,11 +22,11 @@ use crate::status::{NodeStatus, PostgresRole, PostgresState};
 use crate::{cluster_settings, documents, health};
 
 /// How long members that elect a leader wait for a new check of PostgreSQL.
-const ELECTION: Duration = Duration::from_millis(300);
+const ELECTION_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long all others wait for it. Then they get the last known status, and the check goes on.
-const ANSWER: Duration = Duration::from_millis(3);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(3);
 /// A check of PostgreSQL that is not older than this counts as new.
-const FRESH: Duration = Duration::from_millis(20);
+const MAX_STATUS_AGE: Duration = Duration::from_millis(20);
 
 /// The settings that can change while the server runs.
 pub(crate) struct ApiPolicy {
@@ -47,7 +47,7 @@ pub(crate) struct ApiState {
     pub(crate) status: watch::Receiver<Arc<NodeStatus>>,
     pub(crate) seen: watch::Receiver<WatchedView>,
     pub(crate) node: mpsc::Sender<PendingCommand>,
-    pub(crate) look: Option<Arc<Notify>>,
+    pub(crate) refresh: Option<Arc<Notify>>,
     pub(crate) recollection: RecentDecisions,
     pub(crate) policy: ArcSwap<ApiPolicy>,
     pub(crate) requests: AtomicU64,
@@ -73,19 +73,19 @@ struct CachedDocument {
 impl CachedDocument {
     fn new(status: Arc<NodeStatus>, now: Moment) -> Self {
         let body = documents::patroni(&status, now).into();
-        let (fresh, failsafe) = Self::clockwork(&status, now);
+        let (fresh, failsafe) = Self::time_fields(&status, now);
         Self { status, fresh, failsafe, body }
     }
 
     /// The parts of the document that depend on the current time.
-    fn clockwork(status: &NodeStatus, now: Moment) -> (bool, bool) {
+    fn time_fields(status: &NodeStatus, now: Moment) -> (bool, bool) {
         (health::store_is_fresh(status, now), health::failsafe_is_active(status, now))
     }
 }
 
 impl ApiState {
     pub(crate) fn new(
-        ServerInputs { status, seen, node, look, recollection }: ServerInputs,
+        ServerInputs { status, seen, node, refresh, recollection }: ServerInputs,
         policy: ApiPolicy,
         starting: Option<Moment>,
     ) -> Self {
@@ -94,7 +94,7 @@ impl ApiState {
             status,
             seen,
             node,
-            look,
+            refresh,
             recollection,
             policy: ArcSwap::from_pointee(policy),
             requests: AtomicU64::new(0),
@@ -110,7 +110,7 @@ impl ApiState {
     /// Returns the `/patroni` document. Creates it again only after a change.
     pub(crate) fn document(&self, status: Arc<NodeStatus>, now: Moment) -> Bytes {
         let last = self.rendered.load();
-        let clockwork = CachedDocument::clockwork(&status, now);
+        let clockwork = CachedDocument::time_fields(&status, now);
         if Arc::ptr_eq(&last.status, &status) && clockwork == (last.fresh, last.failsafe) {
             return last.body.clone();
         }
@@ -122,25 +122,25 @@ impl ApiState {
 
     /// Asks the node to check PostgreSQL now, because elections use the positions in `/patroni`. If
     /// the node is busy, returns the last known status after a short time.
-    pub(crate) async fn look(&self) {
-        self.renew(FRESH, ELECTION).await;
+    pub(crate) async fn refresh_now(&self) {
+        self.renew(MAX_STATUS_AGE, ELECTION_REFRESH_TIMEOUT).await;
     }
 
     /// Asks the node to check PostgreSQL if the status is old, and hardly waits.
     pub(crate) async fn refresh(&self) {
-        self.renew(health::AGING, ANSWER).await;
+        self.renew(health::REFRESH_AFTER, REFRESH_TIMEOUT).await;
     }
 
-    async fn renew(&self, age: Duration, patience: Duration) {
+    async fn renew(&self, age: Duration, time_limit: Duration) {
         let asked = Moment::now();
-        let Some(look) = &self.look else { return };
+        let Some(refresh) = &self.refresh else { return };
         let mut status = self.status.clone();
         if status.borrow_and_update().postgres.checked_at + age >= asked {
             return;
         }
-        look.notify_one();
-        let fresh = status.wait_for(|status| status.postgres.checked_at + FRESH >= asked);
-        let _ = tokio::time::timeout(patience, fresh).await;
+        refresh.notify_one();
+        let fresh = status.wait_for(|status| status.postgres.checked_at + MAX_STATUS_AGE >= asked);
+        let _ = tokio::time::timeout(time_limit, fresh).await;
     }
 
     /// Refreshes the status if the node reports that it accepts writes.
@@ -153,7 +153,7 @@ impl ApiState {
 
     /// Waits until a health check succeeds, if the node has just replaced another daemon. A replica
     /// does not wait, because it will not become the primary now.
-    pub(crate) async fn started(&self, succeeds: impl Fn(&NodeStatus) -> bool) {
+    pub(crate) async fn wait_for_start(&self, succeeds: impl Fn(&NodeStatus) -> bool) {
         let Some(until) = self.starting.filter(|until| Moment::now() < *until) else { return };
         let mut status = self.status.clone();
         let succeeded = status.wait_for(|status| {
@@ -176,7 +176,7 @@ impl ApiState {
 
     /// Sends a command to the node and waits for its reply. Returns the error if the request was
     /// invalid.
-    pub(crate) async fn carry_out(&self, command: Result<RestCommand, CommandReply>) -> CommandReply {
+    pub(crate) async fn send_command(&self, command: Result<RestCommand, CommandReply>) -> CommandReply {
         let (answer, answered) = oneshot::channel();
         let command = match command {
             Ok(command) => command,

@@ -155,7 +155,7 @@ pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|source| TlsError::Unusable { path: own.clone(), source })?;
-    let believed = believed(files)?;
+    let believed = server_verifier(files)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(believed));
     match &files.certfile {
         None => Ok(builder.with_no_client_auth()),
@@ -167,7 +167,7 @@ pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
 }
 
 /// Creates the check of server certificates.
-fn believed(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
+fn server_verifier(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
     let path = files.cacert.clone().unwrap_or_default();
     let (roots, trusted) = match (files.verify, &files.cacert) {
         (VerifyServer::Nothing, _) | (VerifyServer::Chain, None) => (None, Vec::new()),

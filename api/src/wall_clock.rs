@@ -25,13 +25,13 @@ pub fn iso(time: Timestamp) -> String {
 
 /// Formats a time as `2026-11-20 07:00:39.805522+00:00`, like Patroni in JSON.
 #[must_use]
-pub fn spaced(time: Timestamp) -> String {
+pub fn patroni_format(time: Timestamp) -> String {
     text(time, Offset::UTC, ' ')
 }
 
 /// Formats a local time as `2026-11-20 07:00:39,805`, like Python's logging.
 #[must_use]
-pub fn comma(time: Timestamp) -> String {
+pub fn log_format(time: Timestamp) -> String {
     let local = jiff::tz::TimeZone::system().to_datetime(time);
     let clock = format!("{:02}:{:02}:{:02}", local.hour(), local.minute(), local.second());
     format!("{} {clock},{:03}", local.date(), local.millisecond())
@@ -65,7 +65,7 @@ pub enum BadSchedule {
 /// # Errors
 /// [`BadSchedule`] with the problem.
 pub fn schedule(given: &str) -> Result<(Timestamp, String), BadSchedule> {
-    let tidy = tidy(given);
+    let tidy = normalize(given);
     let pieces = Pieces::parse(&tidy).map_err(|_| match tidy.parse::<jiff::civil::Time>() {
         // A time without a date.
         Ok(_) => BadSchedule::NoZone,
@@ -86,7 +86,7 @@ pub fn schedule(given: &str) -> Result<(Timestamp, String), BadSchedule> {
 }
 
 /// Converts common formats (`2026-11-20 09:04 +0000`, `... UTC`) into ISO 8601.
-fn tidy(given: &str) -> String {
+fn normalize(given: &str) -> String {
     let text = given.trim();
     let text = ["UTC", "GMT"]
         .iter()
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn times_print_as_python_prints_them() {
         let time: Timestamp = "2026-11-20T07:00:39.805522Z".parse().unwrap();
-        assert_eq!(spaced(time), "2026-11-20 07:00:39.805522+00:00");
+        assert_eq!(patroni_format(time), "2026-11-20 07:00:39.805522+00:00");
         assert_eq!(iso("2026-11-20T07:00:39Z".parse().unwrap()), "2026-11-20T07:00:39+00:00");
     }
 }

@@ -13,10 +13,10 @@ import time
 import urllib.request
 
 DEMO = ["cargo", "run", "-q", "--bin", "matriarch-chaos", "--", "demo", "--store", "etcd"]
-PATIENCE = 360
+TIMEOUT = 360
 
 
-def until(what, probe, limit=PATIENCE):
+def until(what, probe, limit=TIMEOUT):
     """Waits until `probe` returns something. Its errors count as "not yet"."""
     end, last = time.monotonic() + limit, None
     while time.monotonic() < end:

@@ -16,7 +16,7 @@ use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::Traffic;
 use super::node::SimDaemon;
-use super::{ANSWER, PATIENCE, World};
+use super::{ANSWER, TIMEOUT, World};
 
 /// A question from a leader or a candidate to a member, and the time of the answer.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ impl World {
 
     fn ask_leave(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
         let heard = name == who || self.passes(Traffic::Rest, name, who);
-        let after = if heard { ANSWER + self.jitter(30) } else { PATIENCE };
+        let after = if heard { ANSWER + self.jitter(30) } else { TIMEOUT };
         let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].config.forgetful);
         let daemon = self.daemon(name);
         let none =

@@ -171,8 +171,11 @@ impl World {
                 (node.stopped.daemon, node.stopped.lease, node.stopped.main_loop) = (None, None, None);
             }
             ("kill-postmaster", left) => {
-                let remnants =
-                    if left == ["leaving", "backends"] { ProcessState::Remnants } else { ProcessState::Gone };
+                let remnants = if left == ["leaving", "backends"] {
+                    ProcessState::Leftovers
+                } else {
+                    ProcessState::Gone
+                };
                 self.node(name).server.crash(remnants);
                 self.node(name).server.crashed = Some(now);
                 self.wake(name);

@@ -374,7 +374,7 @@ impl World {
             return Err("there is nothing to rewind".into());
         };
         if dir.wal.timeline() != source.wal.timeline() {
-            dir.floor = Some(Lsn(dir.wal.end));
+            dir.minimum_lsn = Some(Lsn(dir.wal.end));
             let fork = dir.wal.common(&source.wal);
             dir.wal = source.wal;
             dir.wal.cut(fork);

@@ -73,7 +73,7 @@ const WATCH: Duration = Duration::from_millis(2);
 /// Delay of an answer from a member.
 const ANSWER: Duration = Duration::from_millis(5);
 /// Timeout for a member that cannot be reached.
-const PATIENCE: Duration = Duration::from_millis(900);
+const TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval between cycles if nothing happened.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay until the next cycle after a step was done.

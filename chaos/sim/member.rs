@@ -21,12 +21,12 @@ impl SimNode {
 
     fn published_tags(&self) -> BTreeMap<String, serde_json::Value> {
         let mut tags = BTreeMap::new();
-        let floor = self.server.dir.as_ref().is_some_and(|dir| dir.floor.is_some());
-        if self.config.tags.nofailover || !self.config.withheld.is_empty() || floor {
+        let minimum_lsn = self.server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some());
+        if self.config.tags.nofailover || !self.config.withheld.is_empty() || minimum_lsn {
             tags.insert("nofailover".to_owned(), true.into());
         }
         let leaving = self.daemon.as_ref().is_some_and(|daemon| daemon.memory.sync.leaving.is_some());
-        if leaving || self.config.tags.nosync || !self.config.withheld.is_empty() || floor {
+        if leaving || self.config.tags.nosync || !self.config.withheld.is_empty() || minimum_lsn {
             tags.insert("nosync".to_owned(), true.into());
         }
         if let Some(priority) = self.config.tags.sync_priority {
@@ -137,7 +137,7 @@ impl SimNode {
             .members
             .detach_request
             .as_ref()
-            .filter(|detach_request| detach_request.stands(known, now, ttl))
+            .filter(|detach_request| detach_request.is_pending(known, now, ttl))
         {
             let turned = !self.server.writable() && detach_request.turned.is_some();
             return if turned { detach_request.epoch } else { Epoch(0) };

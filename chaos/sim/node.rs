@@ -273,7 +273,7 @@ impl SimNode {
     /// Ends the daemon and saves its memory.
     pub fn daemon_ends(&mut self) {
         if let Some(daemon) = self.daemon.take() {
-            self.saved.memory = daemon.memory.lasting();
+            self.saved.memory = daemon.memory.persistent();
         }
     }
 
@@ -324,7 +324,7 @@ impl SimNode {
             standby_names: self.server.commits.names.text.clone(),
             quiet: !self.checkpoints(),
             closed: self.server.commits.closed,
-            insufficient: self.server.standby.insufficient,
+            settings_too_low: self.server.standby.insufficient,
         })
     }
 
@@ -339,7 +339,7 @@ impl SimNode {
             me: ThisNode {
                 name: self.name.clone(),
                 tags: self.config.tags.clone(),
-                withheld: self.config.withheld.clone(),
+                leader_obstacles: self.config.withheld.clone(),
                 bootstrap: self.config.bootstrap,
                 repair: self.config.repair,
                 restores: self.config.backup.is_some(),
@@ -349,7 +349,7 @@ impl SimNode {
                 view: daemon.store.view.clone(),
                 reachable: daemon.store.reachable,
                 silent: !daemon.store.reachable,
-                seen: daemon.store.seen,
+                last_answer_at: daemon.store.seen,
                 released: daemon.lease.released,
                 failover_due: scheduled,
                 restored: None,
@@ -377,13 +377,13 @@ impl SimNode {
                 frozen: self.server.faults.suspended && self.server.faults.hung.is_some(),
                 crashed: self.server.crashed,
                 down: self.server.down,
-                catch_up_to: self.server.dir.as_ref().and_then(|dir| dir.floor),
+                catch_up_to: self.server.dir.as_ref().and_then(|dir| dir.minimum_lsn),
             },
             takeover: self.server.writes.started_by_operator.then(|| coordinator::TakeoverState {
                 obstacle: self.server.faults.locked_out.then(|| "password authentication failed".to_owned()),
             }),
             storage: Storage {
-                data: self.server.data(daemon.memory.creates(daemon.ended.as_ref())),
+                data: self.server.data(daemon.memory.is_bootstrapping(daemon.ended.as_ref())),
                 disk: DiskState {
                     deleted: self.server.disk.vanished.then(|| "the data directory".to_owned()),
                     full: self.server.disk.full,

@@ -57,7 +57,7 @@ impl World {
         }
         let standbys = self.nodes.values().filter(|node| able(node) && fails.as_ref() != Some(&node.name));
         let most = standbys.filter(|node| node.config.tags.may_lead()).filter_map(|node| {
-            let dir = node.server.dir.as_ref().filter(|dir| dir.floor.is_none())?;
+            let dir = node.server.dir.as_ref().filter(|dir| dir.minimum_lsn.is_none())?;
             Some(((dir.wal.timeline(), dir.wal.end), node.name.clone()))
         });
         let Some((_, name)) = most.max() else { return };

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{FencerAnswer, Observation, ProcessState, fencer_terms};
+use coordinator::{FencerAnswer, Observation, ProcessState, fencer_permission};
 use dcs::{Epoch, Moment, Revision};
 
 use super::injected::InjectedBug;
@@ -67,11 +67,11 @@ impl World {
     /// A daemon gives its fencer the terms of this cycle.
     pub(super) fn give_terms(&mut self, name: &NodeName, seen: &Observation) {
         let unannounced = self.planted == Some(InjectedBug::HandoverUnannounced);
-        let terms = fencer_terms(seen).filter(|_| self.remote_fencing).map(|(held, patience)| {
+        let terms = fencer_permission(seen).filter(|_| self.remote_fencing).map(|(held, time_limit)| {
             (
                 held.epoch,
                 held.revision,
-                patience.or(unannounced.then_some(seen.settings.failover.failure_timeout)),
+                time_limit.or(unannounced.then_some(seen.settings.failover.failure_timeout)),
             )
         });
         let node = self.node(name);
@@ -140,7 +140,7 @@ impl World {
         let is_stopped = node.stopped.daemon.is_some()
             || planted == Some(InjectedBug::SlowDaemonFenced) && node.stopped.main_loop.is_some();
         let answering = &mut node.fencer.as_mut().filter(|fencer| fencer.stopped.is_none())?.answering;
-        let (_, revision, patience) = answering.terms.filter(|(guarded, ..)| *guarded == epoch)?;
+        let (_, revision, time_limit) = answering.terms.filter(|(guarded, ..)| *guarded == epoch)?;
         if answering.is_fenced {
             return Some(FencerAnswer { leader, epoch, fenced: Some(revision) });
         }
@@ -150,7 +150,7 @@ impl World {
         } else {
             Duration::ZERO
         };
-        if local.since(answering.absent_since?) < patience? + restart {
+        if local.since(answering.absent_since?) < time_limit? + restart {
             return None;
         }
         if kills {

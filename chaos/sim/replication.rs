@@ -148,7 +148,7 @@ impl World {
     /// Handles the arrival of WAL on a standby.
     fn arrived(&mut self, name: &NodeName, log: Option<server::Wal>) {
         let server = &self.nodes[name].server;
-        let waits = server.dir.as_ref().is_some_and(|dir| dir.floor.is_some());
+        let waits = server.dir.as_ref().is_some_and(|dir| dir.minimum_lsn.is_some());
         if log.is_none() && !server.disk.torn_wal && !waits {
             return;
         }
@@ -161,8 +161,8 @@ impl World {
             dir.wal = log;
             server.disk.torn_wal = false;
         }
-        if dir.floor.is_some_and(|floor| Lsn(dir.wal.end) >= floor) {
-            dir.floor = None;
+        if dir.minimum_lsn.is_some_and(|minimum_lsn| Lsn(dir.wal.end) >= minimum_lsn) {
+            dir.minimum_lsn = None;
         }
     }
 }

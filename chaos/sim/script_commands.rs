@@ -95,7 +95,7 @@ impl World {
                 let source = known(self, source)?;
                 let copy = self.dir(&source)?.clone();
                 let state = coordinator::ControlState::InProduction;
-                let copy = SimDataDir { state, signal: false, label: true, floor: None, ..copy };
+                let copy = SimDataDir { state, signal: false, label: true, minimum_lsn: None, ..copy };
                 self.node(name).server.dir = Some(copy);
                 self.loses_by_hand();
             }
@@ -205,9 +205,9 @@ impl World {
         }
     }
 
-    fn end_daemon(&mut self, name: &NodeName, wish: RequestedAction) {
+    fn end_daemon(&mut self, name: &NodeName, action: RequestedAction) {
         if let Some(daemon) = &mut self.node(name).daemon {
-            daemon.ending = Some(wish);
+            daemon.ending = Some(action);
         }
         self.wake(name);
     }
@@ -332,14 +332,14 @@ impl World {
     /// Handles `restart NODE [role=ROLE] [if-pending] [below=VERSION]`.
     fn restart(&mut self, name: &NodeName, filters: &[&str]) {
         let find = |key: &str| filters.iter().find_map(|filter| filter.strip_prefix(key));
-        let wish = RequestedAction::Restart {
+        let action = RequestedAction::Restart {
             role: find("role=").map(str::to_owned),
             below_version: find("below=").and_then(|version| version.parse().ok()),
             if_pending: filters.contains(&"if-pending"),
             pending: filters.contains(&"pending"),
             timeout: None,
         };
-        self.request(name, wish);
+        self.request(name, action);
     }
 
     /// Ends all faults and repairs what they broke.

@@ -97,7 +97,7 @@ pub struct SimDataDir {
     /// True if it must first recover from the archive (`recovery.signal`).
     pub recovers: bool,
     /// A rewound server must reach this position before it may lead.
-    pub floor: Option<Lsn>,
+    pub minimum_lsn: Option<Lsn>,
     /// True if there was a checkpoint on its last timeline.
     pub settled: bool,
     pub to_recover: u64,
@@ -119,7 +119,7 @@ impl SimDataDir {
             rewindable: true,
             label: false,
             recovers: false,
-            floor: None,
+            minimum_lsn: None,
             settled: true,
             to_recover: 0,
         }
@@ -271,7 +271,7 @@ pub struct SimCommits {
 impl SimServer {
     pub fn data(&self, bootstrapping: bool) -> DataDirState {
         if self.disk.unavailable {
-            return DataDirState::Unseen;
+            return DataDirState::NotRead;
         }
         if self.disk.damaged && self.dir.is_some() {
             return DataDirState::Damaged("pg_control cannot be read".into());
@@ -375,7 +375,7 @@ impl SimServer {
         dir.signal = false;
         dir.state = ControlState::InProduction;
         dir.settled = false;
-        dir.floor = None;
+        dir.minimum_lsn = None;
         self.primary = true;
         self.standby.upstream = None;
         self.standby.streaming = false;

@@ -2,7 +2,7 @@
 //! Hildebrandt 2002).
 
 /// Maximum number of attempts for one script.
-const PATIENCE: u32 = 400;
+const TIMEOUT: u32 = 400;
 
 /// Returns a shorter script that still breaks a rule. Keeps the first line, which creates the
 /// cluster.
@@ -15,7 +15,7 @@ pub fn shrink(schedule: &str, mut breaks: impl FnMut(&str) -> bool) -> String {
     let mut piece = left.len().div_ceil(2);
     while piece > 0 {
         let mut at = 0;
-        while at < left.len() && tries < PATIENCE {
+        while at < left.len() && tries < TIMEOUT {
             let mut fewer = left.clone();
             fewer.drain(at..(at + piece).min(left.len()));
             tries += 1;

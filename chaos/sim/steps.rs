@@ -11,7 +11,7 @@ use dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, Time
 use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::{Traffic, WriteDelivery};
-use super::{ANSWER, IDLE_INTERVAL, PATIENCE, SOON, World};
+use super::{ANSWER, IDLE_INTERVAL, SOON, TIMEOUT, World};
 
 /// Returns the name of a reason, as in the source code.
 pub fn variant(reason: &Reason) -> String {
@@ -28,7 +28,7 @@ impl World {
         if let Some(running) = &mut seen.postgres.running {
             running.senders = self.senders(name);
         }
-        seen.me.withheld.extend(self.withheld_for_want_of_a_fencer(name));
+        seen.me.leader_obstacles.extend(self.withheld_for_want_of_a_fencer(name));
         self.forget(&mut seen);
         self.break_promise(&mut seen);
         self.blind(name, &mut seen);
@@ -135,13 +135,13 @@ impl World {
             | Step::RestoreConfig
             | Step::ClearFailover { .. }
             | Step::WriteHistory => self.record(name, step)?,
-            Step::WriteSync { .. } | Step::DeleteSync { .. } | Step::SetNames(_) => {
+            Step::WriteSync { .. } | Step::DeleteSync { .. } | Step::SetStandbyNames(_) => {
                 self.synchronous(name, step)?;
             }
-            Step::Evict(pids) => self.evict(name, pids),
-            Step::SeekLeave(names) => self.seek_leave(name, names),
-            Step::SeekVotes { names, epoch } => self.seek_votes(name, names, *epoch),
-            Step::GoOn { epoch, sent, span, until } => self.go_on(name, *epoch, *sent, *span, *until),
+            Step::TerminateWalSenders(pids) => self.evict(name, pids),
+            Step::RequestPromises(names) => self.seek_leave(name, names),
+            Step::RequestVotes { names, epoch } => self.seek_votes(name, names, *epoch),
+            Step::ExtendLease { epoch, sent, span, until } => self.go_on(name, *epoch, *sent, *span, *until),
             Step::Acquire(_) | Step::Adopt { .. } | Step::Release { .. } => self.lease(name, step)?,
             Step::RemoveLeader { leader, sync } => self.remove_leader(name, leader, sync.as_ref())?,
             Step::Fence(_) => self.ask_fencer(name, true),
@@ -173,11 +173,11 @@ impl World {
                 self.daemon(name).job = None;
                 self.soon(name);
             }
-            Step::SeekConsent(id) => {
+            Step::CheckReinit(id) => {
                 let said = self.consent(name);
                 let mut open = self.daemon(name).requests.iter_mut();
                 if let Some(request) = open.find(|request| request.id == *id)
-                    && let RequestedAction::Reinitialize { consent, .. } = &mut request.wish
+                    && let RequestedAction::Reinitialize { consent, .. } = &mut request.action
                 {
                     *consent = said;
                 }
@@ -372,7 +372,7 @@ impl World {
         for who in names {
             let linked = self.passes(Traffic::Rest, name, who);
             let silent = self.nodes.get(who).is_some_and(|node| node.stopped.daemon.is_some());
-            let after = if linked && !silent { ANSWER + self.jitter(30) } else { PATIENCE };
+            let after = if linked && !silent { ANSWER + self.jitter(30) } else { TIMEOUT };
             let (now, at) = (self.clock(name), self.now + after);
             let daemon = self.daemon(name);
             if daemon.members.peers.get(who).is_some_and(|peer| peer.answer == PeerReply::Waiting) {
@@ -404,12 +404,12 @@ impl World {
     }
 
     /// Sends an operator's request to a node.
-    pub(super) fn request(&mut self, name: &NodeName, wish: RequestedAction) {
+    pub(super) fn request(&mut self, name: &NodeName, action: RequestedAction) {
         self.requests += 1;
         let id = self.requests;
         let (now, asked) = (self.now, self.clock(name));
         if let Some(daemon) = &mut self.node(name).daemon {
-            daemon.requests.push(coordinator::OperatorRequest { id, asked, wish });
+            daemon.requests.push(coordinator::OperatorRequest { id, asked, action });
             daemon.cycle.wake = now;
         }
     }
@@ -423,8 +423,8 @@ pub(super) const fn only_asks(step: &Step) -> bool {
             | Step::AskToDetach(_)
             | Step::Fence(_)
             | Step::ReadLeaderHistory(_)
-            | Step::SeekLeave(_)
-            | Step::SeekVotes { .. }
-            | Step::GoOn { .. }
+            | Step::RequestPromises(_)
+            | Step::RequestVotes { .. }
+            | Step::ExtendLease { .. }
     )
 }

@@ -88,7 +88,7 @@ impl World {
 
     /// Executes a step that changes the sync record or the list.
     pub(super) fn synchronous(&mut self, name: &NodeName, step: &Step) -> Result<(), String> {
-        if let Step::SetNames(text) = step {
+        if let Step::SetStandbyNames(text) = step {
             let now = self.now;
             let server = &mut self.node(name).server;
             let old = std::mem::replace(&mut server.commits.names, SimStandbyNames::new(text.clone()));
@@ -178,14 +178,14 @@ impl World {
     fn refuse(&mut self, name: &NodeName) -> Result<(), String> {
         let at = Revision(self.store.revision);
         let sync = &mut self.daemon(name).store.sync;
-        (sync.doubtful, sync.refused) = (false, Some(at));
+        (sync.uncertain, sync.refused) = (false, Some(at));
         Err("another node changed the record".to_owned())
     }
 
     /// Marks the result of the last write as unknown.
     fn doubt(&mut self, name: &NodeName, replaces: Revision) {
         let sync = &mut self.daemon(name).store.sync;
-        (sync.doubtful, sync.replaces) = (true, replaces);
+        (sync.uncertain, sync.replaces) = (true, replaces);
     }
 
     /// Ends the WAL sender of a foreign server.

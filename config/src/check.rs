@@ -26,7 +26,7 @@ impl DocumentKind {
         if self == Self::Bootstrap { "bootstrap.dcs." } else { "" }
     }
 
-    fn holds(self, reach: KeyScope) -> bool {
+    fn applies(self, reach: KeyScope) -> bool {
         match self {
             Self::Local => reach != KeyScope::Dynamic,
             Self::Bootstrap | Self::Store => reach != KeyScope::Local,
@@ -88,7 +88,7 @@ impl<'a> DocumentChecker<'a> {
         } else if keys::is_section(&canonical) {
             match &node.shape {
                 YamlValue::Map(_) => self.section(node, path),
-                _ => self.wrong_kind(node, path, &written, ValueType::Section),
+                _ => self.wrong_type(node, path, &written, ValueType::Section),
             }
         } else {
             let advice = self.unknown(path, &canonical, node, &written);
@@ -121,7 +121,7 @@ impl<'a> DocumentChecker<'a> {
             }
             _ => {}
         }
-        if let Some(belongs) = misplaced::belongs(canonical, node, self.document) {
+        if let Some(belongs) = misplaced::valid_places(canonical, node, self.document) {
             if belongs.safety {
                 self.found.unsafe_to_ignore.push(written.to_owned());
             }
@@ -137,9 +137,9 @@ impl<'a> DocumentChecker<'a> {
     }
 
     fn known(&mut self, entry: &'a YamlEntry, key: &ConfigKey, path: &[&str], written: &str) {
-        if !self.document.holds(key.reach) {
+        if !self.document.applies(key.reach) {
             self.found.problems.push(elsewhere(entry, key, written));
-            if misplaced::promises(key.path, &entry.node) {
+            if misplaced::is_safety_setting(key.path, &entry.node) {
                 self.found.unsafe_to_ignore.push(written.to_owned());
             }
             return;
@@ -155,17 +155,17 @@ impl<'a> DocumentChecker<'a> {
         }
         // Do not check the value of a key without effect.
         let acts = !matches!(key.acts, KeyEffect::Never(_));
-        if let Some((part, name)) = key.kind.culprit(&entry.node).filter(|_| acts) {
+        if let Some((part, name)) = key.kind.wrong_part(&entry.node).filter(|_| acts) {
             match name {
                 Some(name) => {
                     let path = [path, &[name]].concat();
-                    self.wrong_kind(part, &path, &format!("{written}.{name}"), ValueType::Text);
+                    self.wrong_type(part, &path, &format!("{written}.{name}"), ValueType::Text);
                 }
-                None => self.wrong_kind(part, path, written, key.kind),
+                None => self.wrong_type(part, path, written, key.kind),
             }
             return;
         }
-        if says_nothing(&entry.node, key) {
+        if is_default(&entry.node, key) {
             return;
         }
         let (found, advice) = match key.acts {
@@ -188,7 +188,7 @@ impl<'a> DocumentChecker<'a> {
         self.found.wrong.push(path.iter().map(|part| (*part).to_owned()).collect());
     }
 
-    fn wrong_kind(&mut self, node: &YamlNode, path: &[&str], written: &str, kind: ValueType) {
+    fn wrong_type(&mut self, node: &YamlNode, path: &[&str], written: &str, kind: ValueType) {
         let hidden = kind.is_secret() || kind == ValueType::Section;
         let found = match (&node.shape, hidden) {
             _ if kind.wrong_port(node).is_some() => {
@@ -198,8 +198,8 @@ impl<'a> DocumentChecker<'a> {
                     kind.wrong_port(node).unwrap_or_default()
                 )
             }
-            (YamlValue::Text { .. }, true) => format!("is text, not {}", kind.article()),
-            _ => format!("is {}, not {}", node.shown(), kind.article()),
+            (YamlValue::Text { .. }, true) => format!("is text, not {}", kind.expected_type()),
+            _ => format!("is {}, not {}", node.shown(), kind.expected_type()),
         };
         let mut advice = format!("write {}", kind.wanted());
         if kind.wrong_port(node).is_some() {
@@ -250,7 +250,7 @@ fn elsewhere(entry: &YamlEntry, key: &ConfigKey, written: &str) -> Problem {
 }
 
 /// Returns true if the value is the default or empty, so that ignoring it changes nothing.
-pub(crate) fn says_nothing(node: &YamlNode, key: &ConfigKey) -> bool {
+pub(crate) fn is_default(node: &YamlNode, key: &ConfigKey) -> bool {
     let Some(text) = node.as_text() else {
         return node.as_list().is_some_and(<[YamlNode]>::is_empty)
             || (matches!(node.shape, YamlValue::Map(_)) && node.entries().is_empty());

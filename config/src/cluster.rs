@@ -210,7 +210,7 @@ impl ClusterConfig {
             check::check(&tree, DocumentKind::Store, &load::methods(&tree));
         let good = YamlNode::from_json(&last_good.in_force, &ValueOrigin::Document);
         for path in &wrong {
-            tree.settle(path, &good);
+            tree.replace_invalid(path, &good);
         }
         let mut config = Self::read(&tree);
         config.document = document.clone();

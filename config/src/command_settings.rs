@@ -38,11 +38,11 @@ fn collect(before: &Value, after: &Value, path: &str, found: &mut Vec<String>) {
 /// Returns the first changed setting that decides which commands run as the server's user, or who
 /// gets its passwords.
 #[must_use]
-pub fn powerful_change(before: &Value, after: &Value) -> Option<String> {
+pub fn privileged_change(before: &Value, after: &Value) -> Option<String> {
     // Without a source, the cluster follows no other server and runs no command for it.
     let follows = after.get("standby_cluster").is_some_and(Value::is_object);
     let is_removed = |path: &str| !follows && path.starts_with("standby_cluster.");
-    let is_changed = |path: &String| (is_powerful(path) || loads_file(path, after)) && !is_removed(path);
+    let is_changed = |path: &String| (is_privileged(path) || loads_file(path, after)) && !is_removed(path);
     differences(before, after).into_iter().find(is_changed)
 }
 
@@ -57,7 +57,7 @@ fn loads_file(path: &str, settings: &Value) -> bool {
 const WRITES_FILES: [&str; 5] =
     ["log_directory", "log_filename", "log_line_prefix", "log_file_mode", "external_pid_file"];
 
-fn is_powerful(path: &str) -> bool {
+fn is_privileged(path: &str) -> bool {
     let path = path.to_lowercase();
     let mut words = path.split('.');
     let (section, below) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -142,11 +142,11 @@ mod tests {
             "matriarch.smoke_test.sql",
             "postgresql",
         ] {
-            assert!(is_powerful(path), "{path}");
+            assert!(is_privileged(path), "{path}");
         }
         for path in ["ttl", "pause", "postgresql.parameters.work_mem", "postgresql.use_slots", "slots.x.type"]
         {
-            assert!(!is_powerful(path), "{path}");
+            assert!(!is_privileged(path), "{path}");
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
         {
             let before = json!({"postgresql": {section: ""}});
             let after = json!({"postgresql": {section: {command: "true"}}});
-            let found = powerful_change(&before, &after);
+            let found = privileged_change(&before, &after);
             assert_eq!(found, Some(format!("postgresql.{section}.{command}")));
         }
     }
@@ -167,8 +167,8 @@ mod tests {
     #[test]
     fn a_plugin_may_not_be_a_file() {
         let slot = |plugin: &str| json!({"slots": {"cdc": {"database": "app", "plugin": plugin}}});
-        assert_eq!(powerful_change(&json!({}), &slot("pgoutput")), None);
-        let found = powerful_change(&slot("pgoutput"), &slot("/tmp/x"));
+        assert_eq!(privileged_change(&json!({}), &slot("pgoutput")), None);
+        let found = privileged_change(&slot("pgoutput"), &slot("/tmp/x"));
         assert_eq!(found, Some("slots.cdc.plugin".to_owned()));
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn a_standby_cluster_may_be_promoted() {
         let standby = json!({"standby_cluster": {"host": "a", "restore_command": "b"}});
         let none = json!({"ttl": 30});
-        assert_eq!(powerful_change(&standby, &none), None);
-        assert_eq!(powerful_change(&none, &standby), Some("standby_cluster.host".to_owned()));
+        assert_eq!(privileged_change(&standby, &none), None);
+        assert_eq!(privileged_change(&none, &standby), Some("standby_cluster.host".to_owned()));
     }
 }

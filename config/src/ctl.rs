@@ -67,7 +67,7 @@ pub fn load_ctl(
     let url = variable("DCS_URL").cloned();
     let mut problems = Vec::new();
     let found = environment::read(environment.into_iter());
-    let tree = load::gather(file.as_deref(), found, &mut problems);
+    let tree = load::merge_sources(file.as_deref(), found, &mut problems);
     let mut tree = match tree {
         Ok(tree) => tree,
         // Without a configuration, use the defaults.

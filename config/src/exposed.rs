@@ -27,7 +27,9 @@ pub(crate) fn problems(tree: &YamlNode) -> Vec<Problem> {
         .into_iter()
         .chain(short_password(tree))
         .chain(unchecked_members(tree))
-        .chain(rules.chain(["bootstrap.pg_hba".to_owned()]).flat_map(|path| trusting(tree, &path)))
+        .chain(
+            rules.chain(["bootstrap.pg_hba".to_owned()]).flat_map(|path| rules_without_password(tree, &path)),
+        )
         .chain(rules_of_others(tree))
         .chain(pgpass(tree))
         .collect()
@@ -112,7 +114,7 @@ fn rest(tree: &YamlNode) -> Option<Problem> {
 }
 
 /// Access rules without a password.
-fn trusting(tree: &YamlNode, path: &str) -> Vec<Problem> {
+fn rules_without_password(tree: &YamlNode, path: &str) -> Vec<Problem> {
     let rules = tree.at(path).and_then(YamlNode::as_list).unwrap_or_default();
     let text = |rule: &YamlNode| rule.as_text().unwrap_or_default().to_owned();
     let rules = rules.iter().filter(|rule| trusts(&text(rule)));

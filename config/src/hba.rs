@@ -87,7 +87,7 @@ pub struct RequiredLogin<'a> {
 /// line matches. Groups, regular expressions, host names and included files count as access,
 /// because only the server can evaluate them.
 #[must_use]
-pub fn keeps_out(lines: &[String], who: &RequiredLogin<'_>) -> bool {
+pub fn rejects(lines: &[String], who: &RequiredLogin<'_>) -> bool {
     for line in lines.iter().flat_map(|item| item.lines()) {
         let Ok(fields) = fields(line) else { return false };
         match of_line(&fields, who) {
@@ -247,7 +247,7 @@ mod tests {
         let out = |lines: &[&str], address: Option<&str>, database| {
             let address = address.map(|ip| ip.parse().unwrap());
             let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-            keeps_out(&lines, &RequiredLogin { address, database, role: "postgres" })
+            rejects(&lines, &RequiredLogin { address, database, role: "postgres" })
         };
         let here = Some("127.0.0.1");
         for lines in [

@@ -36,7 +36,7 @@ pub struct SmokeTestConfig {
 impl Hooks {
     /// Returns true if there is a receiver of events.
     #[must_use]
-    pub fn tell_events(&self) -> bool {
+    pub fn has_receiver(&self) -> bool {
         self.event_command.is_some() || self.event_webhook.is_some()
     }
 
@@ -57,7 +57,7 @@ impl Hooks {
     }
 
     /// Adds the settings of the cluster. The node's file takes precedence.
-    pub(crate) fn over(&self, document: &YamlNode) -> Self {
+    pub(crate) fn merged_with(&self, document: &YamlNode) -> Self {
         let (own, shared) = (self.clone(), Self::read(document));
         Self {
             event_command: own.event_command.or(shared.event_command),

@@ -46,7 +46,7 @@ pub(crate) fn same_etcd(file: &YamlNode, variables: &mut YamlNode) {
         (_, true) => ("etcd", "etcd3"),
         (false, false) => return,
     };
-    move_over(variables, from, to);
+    move_keys(variables, from, to);
 }
 
 /// Merges both etcd sections into `etcd3`, whose values take precedence.
@@ -59,7 +59,7 @@ pub(crate) fn one_etcd(tree: &mut YamlNode) {
     }
 }
 
-fn move_over(tree: &mut YamlNode, from: &str, to: &str) {
+fn move_keys(tree: &mut YamlNode, from: &str, to: &str) {
     if let Some(mut moved) = tree.take(from) {
         if let Some(own) = tree.take(to) {
             moved.merge(own);

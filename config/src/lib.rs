@@ -70,7 +70,7 @@ pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;
 pub use environment::process_environment;
 pub use hooks::{Hooks, SmokeTestConfig};
-pub use load::{LoadedConfig, examine, left_open, load, merged, open_files};
+pub use load::{LoadedConfig, examine, load, merged, readable_files, unprotected_settings};
 pub use log::{LogConfig, LogFormat, LogLevel, LogType};
 pub use merged_settings::{
     CloneSettings, MergedSettings, OperatorCommands, RecoverySettings, RepairSettings,
@@ -95,7 +95,7 @@ pub use slots::{ClusterKind, PermanentSlot, SlotMatcher};
 pub use standby::StandbyCluster;
 pub use store::{Endpoints, EtcdConfig, StoreConfig};
 pub use tags::Tags;
-pub use unreadable_settings::withheld;
+pub use unreadable_settings::leader_obstacles;
 pub use users::{PasswordHash, RestUser, UserRight};
 pub use version_features::VersionFeature;
 pub use witness::{WitnessConfig, load_witness};

@@ -43,7 +43,7 @@ pub fn load(
     let PartialConfig { tree, node, problems, consumed, .. } = read_all(argument, environment);
     match node {
         Some(node) if !problems.any_error() => Ok(LoadedConfig { node, warnings: problems.0, consumed }),
-        _ => Err(sorted([problems.0, passed_over(&tree)].concat())),
+        _ => Err(sorted([problems.0, ignored_settings(&tree)].concat())),
     }
 }
 
@@ -58,18 +58,21 @@ pub fn examine(
         problem.severity = Severity::Error;
     }
     let open = RaftConfig::open(&tree);
-    (sorted([problems.0, passed_over(&tree), missing_files::problems(&tree), open].concat()), node)
+    (sorted([problems.0, ignored_settings(&tree), missing_files::problems(&tree), open].concat()), node)
 }
 
 /// Finds settings that give access without a password.
-pub fn left_open(argument: Option<&Path>, environment: impl Iterator<Item = (String, String)>) -> Problems {
+pub fn unprotected_settings(
+    argument: Option<&Path>,
+    environment: impl Iterator<Item = (String, String)>,
+) -> Problems {
     let tree = read_all(argument, environment).tree;
-    sorted([exposed::problems(&tree), open_files(argument)].concat())
+    sorted([exposed::problems(&tree), readable_files(argument)].concat())
 }
 
 /// The configuration files that other users can read.
 #[must_use]
-pub fn open_files(argument: Option<&Path>) -> Vec<Problem> {
+pub fn readable_files(argument: Option<&Path>) -> Vec<Problem> {
     exposed::files(argument.and_then(|argument| files(argument).ok()).unwrap_or_default())
 }
 
@@ -88,7 +91,7 @@ fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, 
     let consumed = environment.consumed.clone();
     let machine = machine(&environment);
     let mut problems = Vec::new();
-    let mut tree = match gather(argument, environment, &mut problems) {
+    let mut tree = match merge_sources(argument, environment, &mut problems) {
         Ok(tree) => tree,
         Err(problem) => {
             problems.push(problem);
@@ -106,7 +109,7 @@ fn read_all(argument: Option<&Path>, environment: impl Iterator<Item = (String, 
 }
 
 /// Settings that Postgres cannot read. The node would run without them.
-fn passed_over(tree: &YamlNode) -> Vec<Problem> {
+fn ignored_settings(tree: &YamlNode) -> Vec<Problem> {
     ["postgresql", "bootstrap.dcs.postgresql", "bootstrap"]
         .map(|base| check_postgresql::problems(tree, base))
         .concat()
@@ -120,9 +123,9 @@ pub fn merged(
     argument: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<String, Problems> {
-    let mut tree = gather(argument, environment::read(environment), &mut Vec::new())
+    let mut tree = merge_sources(argument, environment::read(environment), &mut Vec::new())
         .map_err(|problem| Problems(vec![problem]))?;
-    write::cover(&mut tree, "(secret)");
+    write::hide_secrets(&mut tree, "(secret)");
     Ok(write::yaml(&tree))
 }
 
@@ -135,7 +138,7 @@ fn sorted(mut problems: Vec<Problem>) -> Problems {
 }
 
 /// Merges the files and the environment.
-pub(crate) fn gather(
+pub(crate) fn merge_sources(
     argument: Option<&Path>,
     environment: Environment,
     problems: &mut Vec<Problem>,

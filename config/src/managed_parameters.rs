@@ -113,7 +113,7 @@ impl AcceptedValues {
 
     /// Converts an accepted value to a form that all versions of Postgres can read: whole numbers
     /// in decimal digits.
-    pub(crate) fn plainly(self, text: String) -> String {
+    pub(crate) fn normalize(self, text: String) -> String {
         match self {
             Self::AtLeast(_) => quantity::integer(&text).map_or(text, |number| number.to_string()),
             _ => text,

@@ -168,7 +168,7 @@ impl MergedSettings {
             pg_ctl_timeout: read::seconds(&merged, "postgresql.pg_ctl_timeout")
                 .unwrap_or(Duration::from_secs(60)),
             matriarch: node.matriarch.over(&document),
-            hooks: node.hooks.over(&document),
+            hooks: node.hooks.merged_with(&document),
             backup,
             warnings,
         }
@@ -267,7 +267,7 @@ fn dynamic_parameters(document: &YamlNode, warnings: &mut Vec<Problem>) -> BTree
                 warnings.push(owned.refusal(&entry.node.place, &path, &value));
             }
             Some(owned) => {
-                given.insert(name, owned.accepts.plainly(value));
+                given.insert(name, owned.accepts.normalize(value));
             }
             None => {
                 let path = format!("postgresql.parameters.{name}");

@@ -40,14 +40,14 @@ pub(crate) struct CorrectPlace {
 }
 
 /// Finds the places where this key with such a value is known.
-pub(crate) fn belongs(path: &[&str], node: &YamlNode, document: DocumentKind) -> Option<CorrectPlace> {
+pub(crate) fn valid_places(path: &[&str], node: &YamlNode, document: DocumentKind) -> Option<CorrectPlace> {
     let name = match *path.last()? {
         "etcd" => "etcd3",
         name => name,
     };
     let mut places = places(name, node);
-    if document != DocumentKind::Local && places.iter().any(|place| reaches(place, KeyScope::Dynamic)) {
-        places.retain(|place| reaches(place, KeyScope::Dynamic));
+    if document != DocumentKind::Local && places.iter().any(|place| is_allowed_in(place, KeyScope::Dynamic)) {
+        places.retain(|place| is_allowed_in(place, KeyScope::Dynamic));
     }
     let several = places.len() > 1;
     // A single value such as `host` is known in too many sections.
@@ -56,7 +56,7 @@ pub(crate) fn belongs(path: &[&str], node: &YamlNode, document: DocumentKind) ->
     }
     let below_bootstrap = path.first() == Some(&"bootstrap");
     let written: Vec<String> = places.iter().map(|place| said(place, document, below_bootstrap)).collect();
-    let safety = places.iter().any(|place| promises(place, node));
+    let safety = places.iter().any(|place| is_safety_setting(place, node));
     Some(CorrectPlace { advice: format!("it is ignored here: it belongs {}", written.join(", or ")), safety })
 }
 
@@ -68,7 +68,7 @@ fn places(name: &str, node: &YamlNode) -> BTreeSet<&'static str> {
         for part in key.path.split('.') {
             end += part.len();
             let place = key.path.get(..end).filter(|place| part == name && !place.contains('*'));
-            places.extend(place.filter(|place| takes(place, node)));
+            places.extend(place.filter(|place| accepts(place, node)));
             end += 1;
         }
     }
@@ -76,10 +76,10 @@ fn places(name: &str, node: &YamlNode) -> BTreeSet<&'static str> {
 }
 
 /// Returns true if the key or section at `place` accepts this value.
-fn takes(place: &str, node: &YamlNode) -> bool {
+fn accepts(place: &str, node: &YamlNode) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     if let Some(key) = keys::find(&path) {
-        return key.kind.culprit(node).is_none();
+        return key.kind.wrong_part(node).is_none();
     }
     let known = |name: &str| {
         let path = [path.as_slice(), &[name]].concat();
@@ -90,19 +90,19 @@ fn takes(place: &str, node: &YamlNode) -> bool {
 
 /// Returns true if the key at `place` is allowed in the dynamic configuration (`Dynamic`) or in a
 /// node's file (`Local`).
-fn reaches(place: &str, reach: KeyScope) -> bool {
+fn is_allowed_in(place: &str, reach: KeyScope) -> bool {
     let path: Vec<&str> = place.split('.').collect();
     let mut keys = keys::all().filter(|key| key.matches(&path) || key.is_below(&path));
     keys.any(|key| key.reach == reach || key.reach == KeyScope::Both)
 }
 
 fn said(place: &str, document: DocumentKind, below_bootstrap: bool) -> String {
-    let shared = reaches(place, KeyScope::Dynamic);
+    let shared = is_allowed_in(place, KeyScope::Dynamic);
     match (document, place) {
         (DocumentKind::Store, _) if shared => format!("to {place}"),
         (DocumentKind::Bootstrap, _) if shared => format!("to bootstrap.dcs.{place}"),
         (DocumentKind::Store | DocumentKind::Bootstrap, _) => format!("into each node's file, as {place}"),
-        (DocumentKind::Local, _) if shared && (below_bootstrap || !reaches(place, KeyScope::Local)) => {
+        (DocumentKind::Local, _) if shared && (below_bootstrap || !is_allowed_in(place, KeyScope::Local)) => {
             format!(
                 "to the settings of the whole cluster: set {place} with matriarchctl edit-config, or for a new cluster as \
              bootstrap.dcs.{place}"
@@ -124,12 +124,13 @@ fn parameter(name: &str, node: &YamlNode, document: DocumentKind) -> Option<Corr
 }
 
 /// Returns true if the value sets something that is important for safety.
-pub(crate) fn promises(place: &str, node: &YamlNode) -> bool {
+pub(crate) fn is_safety_setting(place: &str, node: &YamlNode) -> bool {
     let path: Vec<&str> = place.split('.').collect();
-    let within = |above: &str| node.entries().iter().any(|e| promises(&format!("{above}{}", e.key), &e.node));
+    let within =
+        |above: &str| node.entries().iter().any(|e| is_safety_setting(&format!("{above}{}", e.key), &e.node));
     match keys::find(&path) {
         Some(key) if key.kind == ValueType::Dynamic => within(""),
-        Some(key) => SAFETY.contains(&key.path) && !check::says_nothing(node, key),
+        Some(key) => SAFETY.contains(&key.path) && !check::is_default(node, key),
         None => within(&format!("{place}.")),
     }
 }

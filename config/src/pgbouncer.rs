@@ -10,9 +10,9 @@ use crate::tree::{YamlNode, YamlValue};
 use crate::{Secret, read};
 
 /// The default of `transaction_timeout`.
-const TRANSACTION: Duration = Duration::from_secs(5);
+const DEFAULT_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default of `pause_timeout`: longer than a failover with the default `ttl` of 30 s.
-const PAUSE: Duration = Duration::from_secs(60);
+const DEFAULT_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The member's name in `config_file`.
 const NAME: &str = "{name}";
 
@@ -72,9 +72,10 @@ impl PgBouncerConfig {
                 (.., Some(command)) => NewAddress::Command(command),
                 _ => NewAddress::Same,
             },
-            transaction_timeout: read::seconds(tree, "transaction_timeout").unwrap_or(TRANSACTION),
+            transaction_timeout: read::seconds(tree, "transaction_timeout")
+                .unwrap_or(DEFAULT_TRANSACTION_TIMEOUT),
             gives_up: text("on_transaction_timeout").as_deref() == Some("give_up"),
-            pause_timeout: read::seconds(tree, "pause_timeout").unwrap_or(PAUSE),
+            pause_timeout: read::seconds(tree, "pause_timeout").unwrap_or(DEFAULT_PAUSE_TIMEOUT),
         })
         .filter(|section| !section.consoles.is_empty())
     }
@@ -161,7 +162,10 @@ mod tests {
             let section = section.unwrap();
             let texts = [("app", ""), ("report", "pool_size=5")].map(|(k, v)| (k.to_owned(), v.to_owned()));
             assert_eq!(section.databases, BTreeMap::from(texts));
-            assert_eq!((section.consoles.len(), section.transaction_timeout), (2, TRANSACTION));
+            assert_eq!(
+                (section.consoles.len(), section.transaction_timeout),
+                (2, DEFAULT_TRANSACTION_TIMEOUT)
+            );
             assert_eq!(section.address, NewAddress::File("/x".into()));
         }
     }

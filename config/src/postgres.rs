@@ -173,7 +173,7 @@ impl PostgresConfig {
 
     /// The role for pg_rewind: the rewind role, or the superuser.
     #[must_use]
-    pub fn rewinder(&self) -> &Credentials {
+    pub fn rewind_login(&self) -> &Credentials {
         self.roles.rewind.as_ref().unwrap_or(&self.roles.superuser)
     }
 

@@ -93,7 +93,7 @@ pub(crate) fn is_parameter(name: &str) -> bool {
 
 /// The most similar parameter, if Postgres has none with this name.
 #[must_use]
-pub fn meant(name: &str) -> Option<&'static str> {
+pub fn similar_name(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if name.contains('.') || rows().any(|(known, _)| known == name) {
         return None;
@@ -104,7 +104,7 @@ pub fn meant(name: &str) -> Option<&'static str> {
 
 /// The warning for a misspelt parameter name.
 pub(crate) fn mistyped(place: &ValueOrigin, path: &str, name: &str) -> Option<Problem> {
-    let meant = meant(name)?;
+    let meant = similar_name(name)?;
     let found = "is no parameter of Postgres, so members leave it out";
     Some(Problem::warning(place, path, found, format!("did you mean {meant}?")))
 }
@@ -180,9 +180,9 @@ mod tests {
 
     #[test]
     fn a_mistyped_name_has_a_neighbour() {
-        assert_eq!(meant("wrk_mem"), Some("work_mem"));
-        assert_eq!(meant("work_mem"), None);
-        assert_eq!(meant("auto_explain.log_analyze"), None);
-        assert_eq!(meant("nothing_of_the_kind"), None);
+        assert_eq!(similar_name("wrk_mem"), Some("work_mem"));
+        assert_eq!(similar_name("work_mem"), None);
+        assert_eq!(similar_name("auto_explain.log_analyze"), None);
+        assert_eq!(similar_name("nothing_of_the_kind"), None);
     }
 }

@@ -25,7 +25,7 @@ impl PostgresTool {
     }
 
     /// The options that matriarch sets itself (as in Patroni).
-    fn decided(self) -> &'static [&'static str] {
+    fn reserved(self) -> &'static [&'static str] {
         match self {
             Self::Initdb => &["pgdata", "nosync", "pwfile", "sync-only", "version"],
             Self::Basebackup => &[
@@ -78,7 +78,7 @@ impl ToolArguments {
             if name.starts_with('-') {
                 let advice = format!("write {:?}", name.trim_start_matches('-'));
                 problems.push(Problem::error(place, path, format!("holds {name:?} with its dashes"), advice));
-            } else if tool.decided().contains(&bare) {
+            } else if tool.reserved().contains(&bare) {
                 problems.push(Problem::error(
                     place,
                     path,
@@ -113,7 +113,7 @@ impl ToolArguments {
 
     /// Returns true if the arguments contain this option.
     #[must_use]
-    pub fn give(&self, option: &str) -> bool {
+    pub fn contains(&self, option: &str) -> bool {
         let names = self.0.iter().filter_map(|argument| argument.strip_prefix("--")?.split('=').next());
         names.into_iter().any(|name| name == option)
     }

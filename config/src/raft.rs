@@ -66,7 +66,8 @@ impl RaftConfig {
     /// and accepts only local connections.
     pub(crate) fn single(tree: &YamlNode) -> Option<Self> {
         let (host, port) = SINGLE;
-        let data_dir = Self::beside(&std::path::absolute(read::path(tree, "postgresql.data_dir")?).ok()?);
+        let data_dir =
+            Self::default_directory(&std::path::absolute(read::path(tree, "postgresql.data_dir")?).ok()?);
         Some(Self {
             self_addr: Some(Address { host: host.to_owned(), port }),
             bind_addr: None,
@@ -84,7 +85,7 @@ impl RaftConfig {
     }
 
     /// The default directory of the log, next to the data directory.
-    fn beside(data_dir: &Path) -> PathBuf {
+    fn default_directory(data_dir: &Path) -> PathBuf {
         let mut name = data_dir.components().collect::<PathBuf>().into_os_string();
         name.push(".raft");
         name.into()
@@ -92,8 +93,8 @@ impl RaftConfig {
 
     /// An example of the section for a node without a store, with its own address filled in.
     #[must_use]
-    pub fn proposal(host: &str, data_dir: &Path) -> String {
-        let (dir, port) = (Self::beside(data_dir), SINGLE.1);
+    pub fn example_section(host: &str, data_dir: &Path) -> String {
+        let (dir, port) = (Self::default_directory(data_dir), SINGLE.1);
         format!(
             "raft:\n  data_dir: {}\n  self_addr: {host}:{port}\n  partner_addrs: [HOST2:{port}, HOST3:{port}]\n  password: \
              SECRET",

@@ -120,7 +120,7 @@ impl SampleInput {
         }
         tree.merge(given);
         if !secrets {
-            write::cover(&mut tree, PLACEHOLDER);
+            write::hide_secrets(&mut tree, PLACEHOLDER);
         }
         SampleConfig { text: lines(&tree, self.server.is_some()), left_out }
     }

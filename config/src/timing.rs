@@ -102,11 +102,11 @@ fn fit_short(config: &mut ClusterConfig) {
 /// `dcs::authority`.
 pub(crate) fn too_short(text: &str) -> Option<String> {
     let ttl = quantity::seconds(text).filter(|ttl| *ttl < 2 * SECOND)?;
-    Some(format!(" ({}, and it is renewed every 0.4 s)", share(ttl)))
+    Some(format!(" ({}, and it is renewed every 0.4 s)", leader_time_text(ttl)))
 }
 
 /// Explains how much of the `ttl` remains for a leader.
-fn share(ttl: Duration) -> String {
+fn leader_time_text(ttl: Duration) -> String {
     let clock = ttl / 11;
     let kill = (ttl / 17).clamp(SECOND / 5, SECOND / 2);
     let stop = (ttl * 3 / 20).clamp(SECOND / 5, SECOND * 3 / 2);
@@ -137,7 +137,7 @@ pub(crate) fn short_ttl(ttl: Duration, embedded: bool, place: &ValueOrigin, path
             "write at least 10 to ride out a change of etcd's leader; a Patroni member of the cluster counts with 20 s"
         }
     };
-    let found = format!("is {}: the leader is demoted by {cannot} ({})", shown(ttl), share(ttl));
+    let found = format!("is {}: the leader is demoted by {cannot} ({})", shown(ttl), leader_time_text(ttl));
     Some(Problem::warning(place, path, found, advice))
 }
 

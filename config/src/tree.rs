@@ -139,7 +139,7 @@ impl YamlNode {
     }
 
     /// Replaces the value at `path` by that of `good`, or by null.
-    pub(crate) fn settle(&mut self, path: &[String], good: &Self) {
+    pub(crate) fn replace_invalid(&mut self, path: &[String], good: &Self) {
         let parts: Vec<&str> = path.iter().map(String::as_str).collect();
         let replacement = parts.iter().try_fold(good, |node, key| node.get(key)).cloned();
         let place = self.place.clone();

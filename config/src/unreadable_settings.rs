@@ -5,7 +5,7 @@ use crate::ClusterConfig;
 
 /// The reasons why this node must not become leader. Empty if it may.
 #[must_use]
-pub fn withheld(cluster: &ClusterConfig) -> Vec<String> {
+pub fn leader_obstacles(cluster: &ClusterConfig) -> Vec<String> {
     let unreadable = cluster.unreadable.iter();
     unreadable.map(|key| format!("{key} cannot be read, so its guarantee is not known; correct it")).collect()
 }

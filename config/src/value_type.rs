@@ -64,7 +64,7 @@ impl ValueType {
 
     /// Finds the part of `node` with the wrong type: the node itself, or one of its entries with
     /// its name.
-    pub(crate) fn culprit(self, node: &YamlNode) -> Option<(&YamlNode, Option<&str>)> {
+    pub(crate) fn wrong_part(self, node: &YamlNode) -> Option<(&YamlNode, Option<&str>)> {
         if self.accepts(node) {
             return None;
         }
@@ -169,7 +169,7 @@ impl ValueType {
     }
 
     /// The expected type, as the end of "which is not …".
-    pub(crate) fn article(self) -> &'static str {
+    pub(crate) fn expected_type(self) -> &'static str {
         match self {
             Self::Text | Self::Secret => "plain text",
             Self::Path => "a path",

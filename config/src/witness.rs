@@ -29,7 +29,7 @@ pub fn load_witness(
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<WitnessConfig, Problems> {
     let mut problems = Vec::new();
-    let tree = load::gather(path, environment::read(environment), &mut problems)?;
+    let tree = load::merge_sources(path, environment::read(environment), &mut problems)?;
     problems.extend(check::check(&tree, DocumentKind::Local, &load::methods(&tree)).problems);
     problems.retain(|problem| ["raft", "log"].contains(&problem.path.split('.').next().unwrap_or_default()));
     let config = WitnessConfig {

@@ -24,7 +24,7 @@ impl Serialize for YamlNode {
 }
 
 /// Replaces every secret by `cover`.
-pub(crate) fn cover(tree: &mut YamlNode, cover: &str) {
+pub(crate) fn hide_secrets(tree: &mut YamlNode, cover: &str) {
     walk(tree, &mut Vec::new(), cover);
 }
 
@@ -94,7 +94,7 @@ mod tests {
             "etcd3: {url: 'https://root:pw1@db/x', password: pw2}\nbootstrap: {own: {api_token: pw3}}\n\
              postgresql: {authentication: {superuser: {username: postgres, password: pw4}}}\nraft: {password: 5}\n",
         );
-        cover(&mut tree, "covered");
+        hide_secrets(&mut tree, "covered");
         let shown = yaml(&tree);
         assert!(!shown.contains("pw") && !shown.contains('5'), "{shown}");
         assert!(shown.contains("https://covered@db/x") && shown.contains("username: postgres"), "{shown}");

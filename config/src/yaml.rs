@@ -54,7 +54,7 @@ pub(crate) fn parse(text: &str, source: &YamlSource) -> Result<(YamlNode, Vec<Pr
     };
     let found: Spanned<RawYaml> = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| unreadable(text, source, &error))?;
-    let mut tree = plant(found, text, source);
+    let mut tree = to_node(found, text, source);
     let mut twice = Vec::new();
     keep_the_last(&mut tree, &mut twice);
     Ok((tree, twice))
@@ -148,7 +148,7 @@ enum RawYaml {
     Map(Vec<(Spanned<String>, Spanned<RawYaml>)>),
 }
 
-fn plant(found: Spanned<RawYaml>, source_text: &str, source: &YamlSource) -> YamlNode {
+fn to_node(found: Spanned<RawYaml>, source_text: &str, source: &YamlSource) -> YamlNode {
     let place = source.place(found.defined);
     let written = slice(source_text, found.defined);
     let shape = match found.value {
@@ -159,14 +159,14 @@ fn plant(found: Spanned<RawYaml>, source_text: &str, source: &YamlSource) -> Yam
             YamlValue::Text { text, plain }
         }
         RawYaml::List(list) => {
-            YamlValue::List(list.into_iter().map(|item| plant(item, source_text, source)).collect())
+            YamlValue::List(list.into_iter().map(|item| to_node(item, source_text, source)).collect())
         }
         RawYaml::Map(map) => YamlValue::Map(
             map.into_iter()
                 .map(|(key, value)| YamlEntry {
                     place: source.place(key.defined),
                     key: key.value,
-                    node: plant(value, source_text, source),
+                    node: to_node(value, source_text, source),
                 })
                 .collect(),
         ),

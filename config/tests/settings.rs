@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use config::{
     ClusterConfig, ClusterKind, MergedSettings, NodeConfig, PermanentSlot, PostgresTool, SlotMatcher,
-    SynchronousMode, ToolArguments, load, withheld,
+    SynchronousMode, ToolArguments, leader_obstacles, load,
 };
 use serde_json::{Value, json};
 
@@ -333,20 +333,23 @@ fn an_unusable_safety_setting_prevents_leadership() {
         "synchronous_mode": "quorum", "synchronous_mode_strict": true, "failsafe_mode": "on", "standby_cluster": {"host": "x"},
         "postgresql": {"pre_promote": "fence"},
     });
-    assert_eq!(withheld(&cluster(&off)), none);
+    assert_eq!(leader_obstacles(&cluster(&off)), none);
     for (document, key) in [
         (json!({"synchronous_mode": "maybe"}), "synchronous_mode"),
         (json!({"standby_cluster": "x"}), "standby_cluster.host"),
     ] {
-        let reasons = withheld(&cluster(&document));
+        let reasons = leader_obstacles(&cluster(&document));
         assert_eq!(reasons.len(), 1, "{document}: {reasons:?}");
         assert!(reasons[0].starts_with(&format!("{key} ")), "{document}: {reasons:?}");
     }
     // Loading does not check if the host has a watchdog.
     let required = node_with("", "watchdog: {mode: required, driver: testing}");
-    assert_eq!(withheld(&cluster(&json!({}))), none);
+    assert_eq!(leader_obstacles(&cluster(&json!({}))), none);
     assert!(required.watchdog.testing && required.watchdog.mode == config::WatchdogMode::Required);
-    assert!(!withheld(&cluster(&json!([]))).is_empty(), "an unreadable document may have promised anything");
+    assert!(
+        !leader_obstacles(&cluster(&json!([]))).is_empty(),
+        "an unreadable document may have promised anything"
+    );
 }
 
 /// P262, P263: permanent slots are read as in Patroni. Invalid ones are reported, and the slot of
@@ -462,7 +465,7 @@ fn options_become_arguments_and_forbidden_ones_are_named() {
     let options = json!(["data-checksums", {"encoding": "UTF8"}, {"locale": "'C'"}]);
     let (arguments, problems) = ToolArguments::of(PostgresTool::Initdb, &options);
     assert_eq!(arguments.as_slice(), ["--data-checksums", "--encoding=UTF8", "--locale=C"]);
-    assert!(problems.is_empty() && arguments.give("locale") && !arguments.give("loc"));
+    assert!(problems.is_empty() && arguments.contains("locale") && !arguments.contains("loc"));
     for (tool, bad) in [
         (PostgresTool::Initdb, json!({"pgdata": "/x"})),
         (PostgresTool::Initdb, json!(["nosync"])),

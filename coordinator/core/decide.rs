@@ -22,7 +22,7 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let observation = &*silent_leader::without_answer(observation);
     let memory = update_memory::update(memory, observation);
     // The memory shows if the store was restored from an old backup. Add this to the observation.
-    let restored = memory.store.known.restored(&memory.store.possible_leaders);
+    let restored = memory.store.known.rollback_state(&memory.store.possible_leaders);
     let with_restored = restored.map(|restored| {
         let mut observation = observation.clone();
         observation.store.restored = Some(restored);
@@ -31,12 +31,12 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let observation = with_restored.as_ref().unwrap_or(observation);
     let before = observation.takeover.is_some().then(|| memory.clone());
     // A promise to a leader in failsafe mode overrides every decision. The next leader needs votes.
-    let decision = failsafe::keep_promise(observation, judge(observation, memory));
+    let decision = failsafe::keep_promise(observation, choose_rule(observation, memory));
     let mut decision =
-        takeover::protect_running_server(observation, before, failsafe::elect(observation, decision));
+        takeover::protect_running_server(observation, before, failsafe::require_votes(observation, decision));
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
-    match requests::due(observation) {
+    match requests::next_due(observation) {
         Some(due) => decision.wake_by(due),
         None => decision,
     }
@@ -53,7 +53,7 @@ const SPECIAL_CASES: [SpecialCase; 8] = [
     // A job runs: a start, a promotion, a copy.
     running_job::decide,
     // The lease ended during a promotion.
-    promote::outlives_its_lease,
+    promote::stop_failed_promotion,
     // Processes of a crashed server are left.
     remaining_processes,
     // An operator asked for something.
@@ -62,28 +62,32 @@ const SPECIAL_CASES: [SpecialCase; 8] = [
     data_dir_unknown,
     data_dir_deleted,
     // The new leader asks this standby to leave the old leader.
-    detach::obey,
+    detach::handle_request,
 ];
 
-fn judge(observation: &Observation, memory: Memory) -> Decision {
+fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
     if let Some(decision) = SPECIAL_CASES.iter().find_map(|rule| rule(observation, &memory)) {
         return decision;
     }
-    match observation.standing() {
+    match observation.leader_key_state() {
         LeaderKeyState::Unknown => offline::decide(observation, memory),
         LeaderKeyState::Paused => paused::decide(observation, memory),
         LeaderKeyState::HeldHere => leader::decide(observation, memory),
         LeaderKeyState::StaleOwnKey => stale_key::adopt(observation, memory),
         LeaderKeyState::HeldBy(name) if store_rollback::by_old_key(observation, &observation.view()) => {
-            replica::hold(observation, memory, name)
+            replica::wait_after_store_rollback(observation, memory, name)
         }
-        LeaderKeyState::HeldBy(name) => match remote_fencing::replace(observation, &memory, &name)
-            .or_else(|| silent_leader::replace(observation, &memory, &name))
+        LeaderKeyState::HeldBy(name) => match remote_fencing::fence_and_replace(observation, &memory, &name)
+            .or_else(|| silent_leader::replace_leader(observation, &memory, &name))
         {
             Some(decision) => decision,
-            None => silent_leader::wake(observation, &name, replica::decide(observation, memory, &name)),
+            None => silent_leader::next_question_time(
+                observation,
+                &name,
+                replica::decide(observation, memory, &name),
+            ),
         },
-        LeaderKeyState::Free if stale_key::key_returned(observation, &memory) => {
+        LeaderKeyState::Free if stale_key::is_released_key_back(observation, &memory) => {
             stale_key::adopt(observation, memory)
         }
         LeaderKeyState::Free => election::decide(observation, memory),
@@ -91,10 +95,12 @@ fn judge(observation: &Observation, memory: Memory) -> Decision {
 }
 
 fn remaining_processes(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    if observation.postgres.process != ProcessState::Remnants || observation.settings.pause {
+    if observation.postgres.process != ProcessState::Leftovers || observation.settings.pause {
         return None;
     }
-    if let Some(failure) = memory.waits(observation.now, |task| matches!(task, Task::KillRemnants)) {
+    if let Some(failure) =
+        memory.failure_in_backoff(observation.now, |task| matches!(task, Task::KillRemnants))
+    {
         let again = failure.again;
         return Some(Decision::wait(observation, memory.clone(), Reason::Remnants).wake_by(again));
     }
@@ -111,12 +117,12 @@ fn operator_request(observation: &Observation, memory: &Memory) -> Option<Decisi
 }
 
 fn data_dir_unknown(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    let unknown = observation.storage.data == DataDirState::Unseen
+    let unknown = observation.storage.data == DataDirState::NotRead
         && observation.postgres.process == ProcessState::Gone;
     unknown.then(|| Decision::wait(observation, memory.clone(), Reason::LookFirst))
 }
 
 fn data_dir_deleted(observation: &Observation, memory: &Memory) -> Option<Decision> {
-    let what = data_dir_missing::holds(observation, memory)?;
+    let what = data_dir_missing::waits_for_operator(observation, memory)?;
     Some(Decision::wait(observation, memory.clone(), Reason::Vanished(what.clone())))
 }

@@ -27,13 +27,18 @@ pub struct Decision {
 
 /// Shortest interval between decisions without news. Important events wake the node anyway, and
 /// idle decisions cost CPU time.
-const CALM: Duration = Duration::from_secs(5);
+const MIN_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Decision {
     /// Runs no steps. Decides again after `loop_wait`, or after 5 s if `loop_wait` is shorter.
     #[must_use]
     pub fn wait(seen: &Observation, memory: Memory, because: Reason) -> Self {
-        Self { steps: Vec::new(), because, wake: seen.now + seen.settings.loop_wait.max(CALM), memory }
+        Self {
+            steps: Vec::new(),
+            because,
+            wake: seen.now + seen.settings.loop_wait.max(MIN_IDLE_INTERVAL),
+            memory,
+        }
     }
 
     /// Runs these steps.
@@ -52,7 +57,7 @@ impl Decision {
     /// Returns true if this node cannot join the cluster: the daemon exits with an error, or waits
     /// beside a server of another cluster.
     #[must_use]
-    pub fn refuses(&self) -> bool {
+    pub fn cannot_join(&self) -> bool {
         matches!(self.because, Reason::WrongCluster { .. })
             || self.steps.iter().any(|step| matches!(step, Step::Exit { code } if *code != 0))
     }

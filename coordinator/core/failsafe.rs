@@ -1,6 +1,6 @@
 //! Failsafe mode: a leader that lost the store continues while a majority of the members agrees.
-//! One writer remains: the leader stops in [`lead`] before it loses its majority, and the next
-//! leader needs the votes of so many members in [`elect`] that one of them is in each majority.
+//! One writer remains: the leader stops in [`keep_primary`] before it loses its majority, and the next
+//! leader needs the votes of so many members in [`require_votes`] that one of them is in each majority.
 //! No member gives both at a time (docs/src/decisions/0101-majority-without-the-store.md).
 
 use alloc::collections::BTreeSet;
@@ -24,26 +24,30 @@ use crate::task::StopMode;
 use crate::{slots, step_down};
 
 /// Returns how often each member is asked: several times before its promise ends.
-fn pace(seen: &Observation) -> Duration {
+fn request_interval(seen: &Observation) -> Duration {
     let (least, most) = (Duration::from_millis(200), Duration::from_secs(2));
-    (seen.settings.ttl / 10).min(patience(seen) / 4).clamp(least, most)
+    (seen.settings.ttl / 10).min(max_promise_time(seen) / 4).clamp(least, most)
 }
 
 /// Returns how long a leader continues after the question, at most.
-fn patience(seen: &Observation) -> Duration {
+fn max_promise_time(seen: &Observation) -> Duration {
     seen.settings.loop_wait + seen.settings.retry_timeout
 }
 
 /// Keeps a primary running without the store while enough members agree. Returns `None` if the mode
 /// is off, the record is not known for certain, or this node must not lead. Then the lease decides.
-pub fn lead(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decision> {
+pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decision> {
     let held = seen.lease?;
     let view = seen.store.view.as_ref()?;
-    let records = records(seen, view)?;
+    let records = possible_records(seen, view)?;
     let known =
         view.revision >= held.revision && records.iter().all(|record| record.names.contains(&seen.me.name));
     // Without a fencer, for example, nothing would stop the server when the promises end.
-    if seen.store.answers() || !seen.settings.failsafe_mode || !known || !seen.me.withheld.is_empty() {
+    if seen.store.is_available()
+        || !seen.settings.failsafe_mode
+        || !known
+        || !seen.me.leader_obstacles.is_empty()
+    {
         return None;
     }
     // Members that cannot lead are asked too, because their answers keep the slots moving.
@@ -72,45 +76,52 @@ pub fn lead(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
         circle.iter().filter(|name| is_due(seen, leaves.get(**name))).copied().cloned().collect();
     let mut memory = memory.clone();
     let mut steps = Vec::new();
-    let alone = records.iter().all(|record| record.promises() == 0);
-    let pause = if alone { pace(seen) } else { Duration::ZERO };
-    if let Some((sent, span)) = enough(seen, &records, epoch)
+    let alone = records.iter().all(|record| record.promises_needed() == 0);
+    let pause = if alone { request_interval(seen) } else { Duration::ZERO };
+    if let Some((sent, span)) = sufficient_promises(seen, &records, epoch)
         && is_newer(memory.lease.promises, (epoch, sent), pause)
     {
         memory.lease.promises = Some((epoch, sent));
         // Step down `loop_wait` + `retry_timeout` after the oldest question, so that the loss of a
         // majority is noticed soon.
-        let until = sent + patience(seen);
-        steps.push(Step::GoOn { epoch, sent, span, until });
+        let until = sent + max_promise_time(seen);
+        steps.push(Step::ExtendLease { epoch, sent, span, until });
     }
     if !ask.is_empty() {
-        steps.push(Step::SeekLeave(ask));
+        steps.push(Step::RequestPromises(ask));
     }
-    steps.extend(slots::follow(seen, &mut memory));
-    let agrees =
-        |name: &&NodeName| circle.contains(*name) && missing(name, leaves.get(*name), epoch).is_none();
-    let because =
-        match records.iter().all(|record| record.names.iter().filter(agrees).count() >= record.promises()) {
-            true => Reason::FailsafeLeads,
-            false => {
-                let open = circle.iter().filter_map(|name| missing(name, leaves.get(*name), epoch));
-                let open = open.collect::<Vec<_>>().join("; ");
-                Reason::FailsafeAsks { all: records.iter().any(|record| !record.majority), open }
-            }
-        };
-    Some(Decision::act(seen, memory, because, steps).wake_by(seen.now + pace(seen)))
+    steps.extend(slots::advance_without_store(seen, &mut memory));
+    let agrees = |name: &&NodeName| {
+        circle.contains(*name) && missing_promise(name, leaves.get(*name), epoch).is_none()
+    };
+    let because = match records
+        .iter()
+        .all(|record| record.names.iter().filter(agrees).count() >= record.promises_needed())
+    {
+        true => Reason::FailsafeLeads,
+        false => {
+            let open = circle.iter().filter_map(|name| missing_promise(name, leaves.get(*name), epoch));
+            let open = open.collect::<Vec<_>>().join("; ");
+            Reason::FailsafeAsks { all: records.iter().any(|record| !record.majority), open }
+        }
+    };
+    Some(Decision::act(seen, memory, because, steps).wake_by(seen.now + request_interval(seen)))
 }
 
 /// Returns the records that the store may hold: the last one that was read, and those that this
 /// leader tried to write since. `None` if there is none.
-fn records(seen: &Observation, view: &ClusterView) -> Option<Vec<FailsafeVoters>> {
+fn possible_records(seen: &Observation, view: &ClusterView) -> Option<Vec<FailsafeVoters>> {
     let last = FailsafeVoters::of(view)?;
     Some(core::iter::once(last).chain(seen.failsafe.unconfirmed.iter().cloned()).collect())
 }
 
 /// Returns the time of the oldest question and the shortest promised time, if the members promised
 /// enough by each record. Among more promises than needed, the newest count.
-fn enough(seen: &Observation, records: &[FailsafeVoters], epoch: Epoch) -> Option<(Moment, Duration)> {
+fn sufficient_promises(
+    seen: &Observation,
+    records: &[FailsafeVoters],
+    epoch: Epoch,
+) -> Option<(Moment, Duration)> {
     let mut counted = Vec::new();
     for record in records {
         let others = record.names.iter().filter(|name| **name != seen.me.name);
@@ -119,7 +130,7 @@ fn enough(seen: &Observation, records: &[FailsafeVoters], epoch: Epoch) -> Optio
         let lasts = |given: &MemberPromise| given.epoch == epoch && !(record.majority && given.forgetful);
         let mut given: Vec<MemberPromise> = given.filter(lasts).collect();
         given.sort_by_key(|given| core::cmp::Reverse(given.sent));
-        counted.extend_from_slice(given.get(..record.promises())?);
+        counted.extend_from_slice(given.get(..record.promises_needed())?);
     }
     let sent = counted.iter().map(|given| given.sent).min().unwrap_or(seen.now);
     let span = counted.iter().map(|given| given.span).min().unwrap_or(seen.settings.ttl);
@@ -127,15 +138,16 @@ fn enough(seen: &Observation, records: &[FailsafeVoters], epoch: Epoch) -> Optio
 }
 
 /// True if this leader may continue without the store now, because enough members have promised.
-pub fn goes_on(seen: &Observation) -> bool {
+pub fn may_continue(seen: &Observation) -> bool {
     let view = seen.view();
-    let promised = || enough(seen, &records(seen, &view)?, seen.lease?.epoch);
-    seen.settings.failsafe_mode && promised().is_some_and(|(sent, _)| seen.now < sent + patience(seen))
+    let promised = || sufficient_promises(seen, &possible_records(seen, &view)?, seen.lease?.epoch);
+    seen.settings.failsafe_mode
+        && promised().is_some_and(|(sent, _)| seen.now < sent + max_promise_time(seen))
 }
 
 /// True if this member must be asked now.
 fn is_due(seen: &Observation, answer: Option<&FailsafeAnswer>) -> bool {
-    answer.is_none_or(|answer| !answer.open && seen.now.since(answer.asked) >= pace(seen))
+    answer.is_none_or(|answer| !answer.open && seen.now.since(answer.asked) >= request_interval(seen))
 }
 
 /// Returns true if the deadline must move: the promises belong to a new epoch, or are newer than the
@@ -145,7 +157,7 @@ fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause
 }
 
 /// Returns what is missing from this member: a refusal or no answer.
-fn missing(name: &NodeName, leave: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
+fn missing_promise(name: &NodeName, leave: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
     let given = leave.is_some_and(|leave| leave.given.is_some_and(|given| given.epoch == epoch));
     match leave.map(|leave| &leave.said) {
         Some(FailsafeReply::Refused(why)) => Some(alloc::format!("{name} does not ({why})")),
@@ -155,14 +167,14 @@ fn missing(name: &NodeName, leave: Option<&FailsafeAnswer>, epoch: Epoch) -> Opt
 }
 
 /// Returns this node's promise while it is valid.
-pub fn bound(seen: &Observation) -> Option<&OwnPromise> {
+pub fn own_promise(seen: &Observation) -> Option<&OwnPromise> {
     seen.failsafe.promise.as_ref().filter(|promise| seen.now < promise.until)
 }
 
 /// Drops a decision that could create a second writer while this node's promise is valid. If the
 /// node has received the lease in the meantime, it releases it.
 pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
-    let Some(promise) = bound(seen) else { return decision };
+    let Some(promise) = own_promise(seen) else { return decision };
     let breaks = |step: &Step| match step {
         Step::Acquire(_) | Step::Adopt { .. } => true,
         Step::Begin(task) => task.makes_writable(),
@@ -180,31 +192,32 @@ pub fn keep_promise(seen: &Observation, decision: Decision) -> Decision {
 }
 
 /// Lets a decision take the free lease only with enough votes. Otherwise asks for them.
-pub fn elect(seen: &Observation, decision: Decision) -> Decision {
+pub fn require_votes(seen: &Observation, decision: Decision) -> Decision {
     let takes = decision.steps.iter().any(|step| matches!(step, Step::Acquire(_)));
-    let votes = if takes { without_votes(seen, &decision.memory) } else { None };
+    let votes = if takes { ask_for_votes(seen, &decision.memory) } else { None };
     votes.unwrap_or(decision)
 }
 
 /// Returns the decision to ask for votes, if this node needs more of them to lead.
-pub fn without_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
+pub fn ask_for_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let view = seen.view();
-    let voters =
-        FailsafeVoters::of(&view).filter(|voters| voters.majority && !is_named(seen, memory, &view))?;
+    let voters = FailsafeVoters::of(&view)
+        .filter(|voters| voters.majority && !is_named_candidate(seen, memory, &view))?;
     let epoch = view.epoch();
     let votes = &seen.failsafe.votes;
     let open: Vec<&NodeName> = voters.names.iter().filter(|name| !votes_for(seen, name, epoch)).collect();
-    if voters.names.len() - open.len() >= voters.votes() {
+    if voters.names.len() - open.len() >= voters.votes_needed() {
         return None;
     }
     let due = open.iter().filter(|name| is_due(seen, votes.get(**name)));
     let names: BTreeSet<NodeName> = due.copied().cloned().collect();
-    let open: Vec<String> = open.iter().filter_map(|name| missing(name, votes.get(*name), epoch)).collect();
-    let because = Reason::SeekVotes { needed: voters.votes(), open: open.join("; ") };
-    let ask = (!names.is_empty()).then_some(Step::SeekVotes { names, epoch });
+    let open: Vec<String> =
+        open.iter().filter_map(|name| missing_promise(name, votes.get(*name), epoch)).collect();
+    let because = Reason::SeekVotes { needed: voters.votes_needed(), open: open.join("; ") };
+    let ask = (!names.is_empty()).then_some(Step::RequestVotes { names, epoch });
     let mut memory = memory.clone();
     memory.election.why_not_taken = Some(because.clone());
-    Some(Decision::act(seen, memory, because, ask).wake_by(seen.now + pace(seen)))
+    Some(Decision::act(seen, memory, because, ask).wake_by(seen.now + request_interval(seen)))
 }
 
 /// True if this member does not let the leader of `epoch` continue without the store. Its promise to
@@ -226,8 +239,8 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
 
 /// True if failsafe mode was turned off and an operator named this node. The operator knows that the
 /// last leader is stopped.
-fn is_named(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
-    let named = checks::asked_for_now(seen, view).and_then(|failover| failover.candidate.as_deref());
+fn is_named_candidate(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
+    let named = checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
     let free =
         memory.election.lease_free_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
     !seen.settings.failsafe_mode && free && named == Some(seen.me.name.as_str())
@@ -235,13 +248,13 @@ fn is_named(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
 
 /// Returns true if all members of the `failsafe` record must agree, and it names other members but
 /// not this one. A leader without the store does not ask this member, so it must not lead.
-pub fn outside(view: &ClusterView, name: &NodeName) -> bool {
+pub fn is_outside_record(view: &ClusterView, name: &NodeName) -> bool {
     FailsafeVoters::of(view).is_some_and(|voters| !voters.majority && !voters.names.contains(name))
 }
 
 /// Returns an obstacle if the `failsafe` record does not name this member.
 pub fn obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
-    (seen.settings.failsafe_mode && outside(view, name)).then_some(Obstacle::OutsideFailsafe)
+    (seen.settings.failsafe_mode && is_outside_record(view, name)).then_some(Obstacle::OutsideFailsafe)
 }
 
 /// After `failsafe_mode` was turned off: how long a member outside the old record leaves a free
@@ -253,7 +266,7 @@ pub fn outsider_wait(
     view: &ClusterView,
     named: bool,
 ) -> Option<(Moment, Reason)> {
-    if seen.settings.failsafe_mode || !outside(view, &seen.me.name) {
+    if seen.settings.failsafe_mode || !is_outside_record(view, &seen.me.name) {
         return None;
     }
     let because = Reason::NotEligible(Obstacle::OutsideFailsafe);
@@ -269,12 +282,12 @@ pub fn outsider_wait(
 
 /// Before a promotion: returns true if the `failsafe` record of this epoch names this node. `None`:
 /// not known yet. Only the leader of the current epoch writes the record.
-pub fn admitted(seen: &Observation) -> Option<bool> {
+pub fn is_in_record(seen: &Observation) -> Option<bool> {
     if !seen.settings.failsafe_mode {
         return Some(true);
     }
     let (held, view) = (seen.lease?, seen.store.view.as_ref()?);
-    (view.revision >= held.revision).then(|| !outside(view, &seen.me.name))
+    (view.revision >= held.revision).then(|| !is_outside_record(view, &seen.me.name))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl Failure {
     /// kind.
     #[must_use]
     pub fn new(ended: &JobOutcome, what: &str, before: Option<&Self>) -> Self {
-        let row = before.filter(|before| same_kind(&before.task, &ended.task));
+        let row = before.filter(|before| is_same_kind(&before.task, &ended.task));
         let times = row.map_or(0, |before| before.times).saturating_add(1);
         let rewound = u32::from(matches!(ended.task, Task::Rewind { .. }));
         let rewinds = row.map_or(0, |before| before.rewinds).saturating_add(rewound);
@@ -54,7 +54,7 @@ impl Failure {
     /// Returns true if the success of this task cancels the failure.
     #[must_use]
     pub fn is_settled_by(&self, done: &Task) -> bool {
-        same_kind(&self.task, done) || (is_start(&self.task) && is_start(done))
+        is_same_kind(&self.task, done) || (is_start(&self.task) && is_start(done))
     }
 
     /// Returns true if a rewind or clone from this leader failed.
@@ -89,12 +89,12 @@ fn is_start(task: &Task) -> bool {
 /// Returns true for a rewind or a clone: they make the data directory match the leader. They share
 /// one failure count, because the same problem usually stops all of them.
 #[must_use]
-pub fn joins(task: &Task) -> bool {
+pub fn is_rejoin(task: &Task) -> bool {
     matches!(task, Task::Rewind { .. } | Task::Clone { .. } | Task::Reclone { .. })
 }
 
-fn same_kind(one: &Task, other: &Task) -> bool {
-    core::mem::discriminant(one) == core::mem::discriminant(other) || (joins(one) && joins(other))
+fn is_same_kind(one: &Task, other: &Task) -> bool {
+    core::mem::discriminant(one) == core::mem::discriminant(other) || (is_rejoin(one) && is_rejoin(other))
 }
 
 #[cfg(test)]

@@ -41,9 +41,9 @@ mod update_memory;
 pub use decide::decide;
 pub use decision::Decision;
 pub use election::candidates::obstacles;
-pub use election::remote_fencing::fencer_terms;
+pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_cut_off;
-pub use failure::{Failure, joins};
+pub use failure::{Failure, is_rejoin};
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,
     LeavingStandby, Memory, PossibleLeaders, ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent,

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use crate::decision::Decision;
-use crate::failure::joins;
+use crate::failure::is_rejoin;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
 use crate::postgres::{DataDirState, ProcessState};
@@ -19,22 +19,22 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
         return Decision::wait(seen, memory, Reason::Paused);
     }
     if seen.may_write() {
-        return primary(seen, memory);
+        return stop_primary(seen, memory);
     }
     if seen.store.view.is_none() {
         return Decision::wait(seen, memory, Reason::StoreNeverSeen);
     }
     // Do not start a cluster that is still being created, or a server whose history diverged from
     // the leader's.
-    let strayed = memory.failed(joins).is_some() || memory.replica.diverged.is_some();
+    let strayed = memory.last_failure(is_rejoin).is_some() || memory.replica.diverged.is_some();
     let usable =
         matches!(seen.storage.data, DataDirState::Present(_)) && !memory.bootstrap.running && !strayed;
-    let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. }));
+    let waits = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. }));
     if seen.postgres.process == ProcessState::Gone && usable && waits.is_none() {
         let steps = [Step::Begin(Task::StartStandby { upstream: None })];
         return Decision::act(seen, memory, Reason::StoreAwayReplica, steps);
     }
-    if let Some(decision) = told_of_slots(seen, &memory) {
+    if let Some(decision) = advance_slots(seen, &memory) {
         return decision;
     }
     let again = waits.map_or(seen.now + seen.settings.loop_wait, |failure| failure.again);
@@ -43,9 +43,9 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
 
 /// Failsafe mode: moves the local slots to the positions that the leader sent, because the store
 /// cannot be read.
-fn told_of_slots(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    failsafe::bound(seen)?;
-    let changes = slots::told(seen, &seen.failsafe.slots);
+fn advance_slots(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    failsafe::own_promise(seen)?;
+    let changes = slots::advance_in_failsafe_mode(seen, &seen.failsafe.slots);
     let lately = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
     if changes.is_empty() || lately {
         return None;
@@ -60,8 +60,8 @@ const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stops a primary without a lease. If the daemon has just started and has not reached the store
 /// yet, it waits up to 5 s first, because the old lease may still be valid.
-fn primary(seen: &Observation, mut memory: Memory) -> Decision {
-    let until = seen.store.seen + FIRST_ANSWER_TIMEOUT.min(seen.settings.ttl);
+fn stop_primary(seen: &Observation, mut memory: Memory) -> Decision {
+    let until = seen.store.last_answer_at + FIRST_ANSWER_TIMEOUT.min(seen.settings.ttl);
     if seen.store.view.is_none() && seen.now < until {
         return Decision::wait(seen, memory, Reason::StoreNeverSeen).wake_by(until);
     }

@@ -11,17 +11,17 @@ use crate::observation::{Observation, PeerReply};
 use crate::step::Step;
 
 /// How long an answer is valid. After that the member is asked again.
-pub const STALE: Duration = Duration::from_secs(1);
+pub const MAX_ANSWER_AGE: Duration = Duration::from_secs(1);
 /// How long to wait before a member that did not answer is asked again.
-const SILENCE: Duration = Duration::from_secs(4);
+const SILENT_MEMBER_DELAY: Duration = Duration::from_secs(4);
 
 /// Returns the members that were not asked since that moment, or whose answer is too old. A missing
 /// answer is valid for longer, because each try at a dead host takes until its timeout.
-pub fn unanswered(seen: &Observation, view: &ClusterView, since: Moment) -> BTreeSet<NodeName> {
+pub fn without_recent_answer(seen: &Observation, view: &ClusterView, since: Moment) -> BTreeSet<NodeName> {
     view.members
         .iter()
         .filter(|(name, member)| **name != seen.me.name && member.api_url.is_some())
-        .filter(|(name, _)| !answered(seen, name, since))
+        .filter(|(name, _)| !has_recent_answer(seen, name, since))
         .map(|(name, _)| name.clone())
         .collect()
 }
@@ -35,7 +35,7 @@ pub fn unlisted(
     since: Moment,
 ) -> BTreeSet<NodeName> {
     let worth = |name: &&NodeName| {
-        **name != seen.me.name && !view.members.contains_key(*name) && !answered(seen, name, since)
+        **name != seen.me.name && !view.members.contains_key(*name) && !has_recent_answer(seen, name, since)
     };
     memory.election.members.union(&memory.election.former_members).filter(worth).cloned().collect()
 }
@@ -48,13 +48,13 @@ pub fn silent(seen: &Observation) -> BTreeSet<NodeName> {
 
 /// Returns true if the member was asked since that moment, and its answer or timeout is still
 /// valid.
-pub fn answered(seen: &Observation, name: &NodeName, since: Moment) -> bool {
+pub fn has_recent_answer(seen: &Observation, name: &NodeName, since: Moment) -> bool {
     seen.peers.get(name).is_some_and(|peer| {
         peer.asked >= since
             && match &peer.answer {
                 PeerReply::Waiting => false,
-                PeerReply::Nothing => peer.asked >= seen.now - SILENCE,
-                PeerReply::Answered(at, _) => *at >= seen.now - STALE,
+                PeerReply::Nothing => peer.asked >= seen.now - SILENT_MEMBER_DELAY,
+                PeerReply::Answered(at, _) => *at >= seen.now - MAX_ANSWER_AGE,
             }
     })
 }
@@ -69,12 +69,12 @@ pub fn ask(seen: &Observation, mut names: BTreeSet<NodeName>) -> Option<Step> {
 
 /// Asks all members whose last answer is old, or older than the stop of this server.
 pub fn poll_members(seen: &Observation) -> Option<Step> {
-    ask(seen, unanswered(seen, &seen.view(), stopped_at(seen)))
+    ask(seen, without_recent_answer(seen, &seen.view(), stopped_at(seen)))
 }
 
 /// Asks all members whose last answer is older than `age`.
 pub fn ask_again(seen: &Observation, age: Duration) -> Option<Step> {
-    ask(seen, unanswered(seen, &seen.view(), seen.now - age))
+    ask(seen, without_recent_answer(seen, &seen.view(), seen.now - age))
 }
 
 /// True if every reachable member was asked within this time. Until then, do not report that no
@@ -88,7 +88,7 @@ pub fn all_asked(seen: &Observation, within: Duration) -> bool {
 
 /// True if a member was not asked recently or has not answered yet.
 pub fn has_unasked_member(seen: &Observation) -> bool {
-    !unanswered(seen, &seen.view(), stopped_at(seen)).is_empty()
+    !without_recent_answer(seen, &seen.view(), stopped_at(seen)).is_empty()
 }
 
 pub fn no_member_to_ask(seen: &Observation) -> bool {
@@ -100,9 +100,9 @@ pub fn stopped_at(seen: &Observation) -> Moment {
     seen.postgres.crashed.max(seen.postgres.down).unwrap_or_default()
 }
 
-pub fn lately(seen: &Observation, name: &NodeName) -> bool {
+pub fn was_asked_recently(seen: &Observation, name: &NodeName) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
-        Some(PeerReply::Answered(at, _)) => *at >= (seen.now - STALE * 2).max(stopped_at(seen)),
+        Some(PeerReply::Answered(at, _)) => *at >= (seen.now - MAX_ANSWER_AGE * 2).max(stopped_at(seen)),
         _ => false,
     }
 }

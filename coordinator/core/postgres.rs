@@ -46,7 +46,7 @@ pub enum ProcessState {
     /// The postmaster runs.
     Postmaster,
     /// The postmaster has ended, but other processes of the instance still run.
-    Remnants,
+    Leftovers,
 }
 
 /// The result of the status query.
@@ -80,7 +80,7 @@ pub struct RunningPostgres {
     pub closed: bool,
     /// Replay is paused, because the primary has larger settings than this standby.
     #[serde(default)]
-    pub insufficient: bool,
+    pub settings_too_low: bool,
     /// The checkpointer was idle, so it has read the latest settings.
     pub quiet: bool,
 }
@@ -180,7 +180,7 @@ pub enum DataDirState {
     /// There is no directory, or nothing in it.
     Empty,
     /// It changed and was not read again yet, for example because the disk is slow.
-    Unseen,
+    NotRead,
     /// It cannot be read, or it is not a Postgres data directory. An operator must check it.
     Unreadable(String),
     /// Its control file is damaged. An operator must check it, unless a running server writes the
@@ -246,7 +246,7 @@ impl ControlData {
     /// first checkpoint, this is the timeline of `minimum_recovery`, not that of the last
     /// checkpoint.
     #[must_use]
-    pub fn reached(&self) -> Timeline {
+    pub fn wal_end_timeline(&self) -> Timeline {
         match (self.state, self.minimum_recovery) {
             (ControlState::InProduction, Some((later, _))) => self.timeline.max(later),
             _ => self.timeline,

@@ -14,7 +14,7 @@ pub struct OperatorRequest {
     /// When it arrived.
     pub asked: Moment,
     /// The requested action.
-    pub wish: RequestedAction,
+    pub action: RequestedAction,
 }
 
 /// The requested action.

@@ -51,7 +51,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         senders: Vec::new(),
         standby_names: String::new(),
         closed: false,
-        insufficient: false,
+        settings_too_low: false,
         quiet: true,
     };
     Observation {
@@ -59,7 +59,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         me: ThisNode {
             name: name("n2"),
             tags: Tags::default(),
-            withheld: Vec::new(),
+            leader_obstacles: Vec::new(),
             bootstrap: BootstrapPermission::Never,
             repair: AllowedRepairs::default(),
             restores: false,
@@ -69,7 +69,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             view: Some(Arc::new(view)),
             reachable: true,
             silent: false,
-            seen: NOW,
+            last_answer_at: NOW,
             released: None,
             failover_due: None,
             restored: None,
@@ -90,7 +90,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             catch_up_to: None,
         },
         storage: Storage {
-            data: DataDirState::Unseen,
+            data: DataDirState::NotRead,
             disk: Default::default(),
             timelines: Default::default(),
         },

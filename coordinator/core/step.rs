@@ -81,19 +81,19 @@ pub enum Step {
         guard: Revision,
     },
     /// Set `synchronous_standby_names` of the local server.
-    SetNames(String),
+    SetStandbyNames(String),
     /// Failsafe mode: ask these members if this node may stay leader without the store.
-    SeekLeave(BTreeSet<NodeName>),
+    RequestPromises(BTreeSet<NodeName>),
     /// Failsafe mode: ask these members, and this node, not to let the leader of this epoch continue
     /// without the store.
-    SeekVotes {
+    RequestVotes {
         /// The members to ask.
         names: BTreeSet<NodeName>,
         /// The last epoch.
         epoch: Epoch,
     },
     /// Failsafe mode: enough members agreed. Stay leader until the first promise expires.
-    GoOn {
+    ExtendLease {
         /// The epoch in which the members were asked.
         epoch: Epoch,
         /// Time just before the first question was sent.
@@ -104,13 +104,13 @@ pub enum Step {
         until: Moment,
     },
     /// Terminate these walsenders: their clients use a member's name but are not that member.
-    Evict(Vec<i32>),
+    TerminateWalSenders(Vec<i32>),
     /// Start a job.
     Begin(Task),
     /// End the running job at once.
     Cancel,
     /// Check if the local data directory may be replaced, for the request with this number.
-    SeekConsent(u64),
+    CheckReinit(u64),
     /// Answer the request with this number.
     Answer(u64, RequestReply),
     /// End the daemon.
@@ -143,15 +143,15 @@ impl fmt::Display for Step {
                 f.write_str("ask to detach")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
-            Self::SeekVotes { names, .. } => {
+            Self::RequestVotes { names, .. } => {
                 f.write_str("seek votes of")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
-            Self::SeekLeave(names) => {
+            Self::RequestPromises(names) => {
                 f.write_str("seek leave of")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
-            Self::GoOn { .. } => f.write_str("go on by their leave"),
+            Self::ExtendLease { .. } => f.write_str("go on by their leave"),
             Self::ReadLeaderHistory(of) => write!(f, "read history of {of}"),
             Self::Follow(Some(Upstream { member: Some(member), .. })) => write!(f, "follow {member}"),
             Self::Follow(Some(upstream)) => write!(f, "follow the other cluster at {}", upstream.host),
@@ -170,14 +170,14 @@ impl fmt::Display for Step {
                 if sync.quorum > 0 { write!(f, ", quorum {}", sync.quorum) } else { Ok(()) }
             }
             Self::DeleteSync { .. } => f.write_str("delete sync"),
-            Self::SetNames(names) => write!(f, "synchronous_standby_names '{names}'"),
-            Self::Evict(pids) => {
+            Self::SetStandbyNames(names) => write!(f, "synchronous_standby_names '{names}'"),
+            Self::TerminateWalSenders(pids) => {
                 f.write_str("end senders to strangers")?;
                 pids.iter().try_for_each(|pid| write!(f, " {pid}"))
             }
             Self::Begin(task) => write!(f, "begin {task}"),
             Self::Cancel => f.write_str("cancel job"),
-            Self::SeekConsent(id) => write!(f, "seek consent for request {id}"),
+            Self::CheckReinit(id) => write!(f, "seek consent for request {id}"),
             Self::Answer(id, reply) => write!(f, "answer request {id}: {reply}"),
             Self::Exit { code } => write!(f, "exit {code}"),
         }

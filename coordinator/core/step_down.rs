@@ -21,11 +21,11 @@ pub fn step_down(seen: &Observation, mut memory: Memory, because: Reason) -> Dec
 
 /// Stops Postgres. If a stop fails, tries again after a pause with an immediate shutdown.
 pub fn stop(seen: &Observation, memory: Memory, because: Reason, mode: StopMode) -> Decision {
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Stop(_))) {
+    if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Stop(_))) {
         let again = failure.again;
         return Decision::wait(seen, memory, because).wake_by(again);
     }
-    let failed = memory.failed(|task| matches!(task, Task::Stop(_))).is_some();
+    let failed = memory.last_failure(|task| matches!(task, Task::Stop(_))).is_some();
     let mode = if failed { StopMode::Immediate } else { mode };
     Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))])
 }
@@ -44,7 +44,7 @@ pub fn give_up(seen: &Observation, mut memory: Memory, because: Reason) -> Decis
 /// Releases the lease after an unclean stop. If this server was never promoted, first restores the
 /// old sync record, so that the members named there can lead again.
 pub fn release_unpromoted(seen: &Observation, memory: Memory, because: Reason) -> Decision {
-    let put_back = candidate::put_back(seen, &memory);
+    let put_back = candidate::restore_record(seen, &memory);
     let mut decision = release(seen, memory, because, None);
     if !decision.steps.is_empty() {
         decision.steps.splice(0..0, put_back);

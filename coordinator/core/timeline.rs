@@ -20,7 +20,7 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
     let view = seen.view();
     // The view is older than the lease, so it does not show the number that was reserved with it.
     let unseen = view.revision.0 < epoch.0;
-    let above = used(seen, memory, Some(epoch));
+    let above = highest_used(seen, memory, Some(epoch));
     let above = if unseen { skip_timelines(seen, above) } else { above };
     let next = Timeline(above.0.saturating_add(1));
     let claimed = unseen || (view.epoch == Some(epoch) && view.claim.timeline >= next);
@@ -32,37 +32,40 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
 /// Returns the steps to take the free lease. If the `sync` record is lost or outdated, first writes
 /// one that allows only this node to lead. Otherwise a member without the latest commits could take
 /// over if this node fails.
-pub fn take(seen: &Observation, memory: &Memory) -> Vec<Step> {
+pub fn acquire_steps(seen: &Observation, memory: &Memory) -> Vec<Step> {
     let view = seen.view();
     let told = seen.store.restored.is_none()
-        || candidate::record(seen, &view).is_some()
-        || view.sync.as_ref().is_some_and(|sync| candidate::alone(&sync.value, seen.me.name.as_str()));
+        || candidate::sync_record(seen, &view).is_some()
+        || view
+            .sync
+            .as_ref()
+            .is_some_and(|sync| candidate::is_only_candidate(&sync.value, seen.me.name.as_str()));
     let waits = !told && primary::mode(seen) != SynchronousMode::Off;
     let guard = view.sync.as_ref().map(|sync| sync.revision);
-    let alone = waits.then(|| primary::alone(seen, guard, None));
-    alone.into_iter().chain([acquire(seen, memory)]).collect()
+    let alone = waits.then(|| primary::record_without_standbys(seen, guard, None));
+    alone.into_iter().chain([acquire_step(seen, memory)]).collect()
 }
 
 /// Returns the step that takes the free lease and reserves a timeline number. If the leader dies
 /// right after its promotion, the others still know the number.
-pub fn acquire(seen: &Observation, memory: &Memory) -> Step {
+pub fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
     // Include the numbers seen before a store reset. Otherwise other members would take this claim
     // for old data.
-    let used = used(seen, memory, None).max(memory.store.known.timeline);
+    let used = highest_used(seen, memory, None).max(memory.store.known.timeline);
     // The leader of a standby cluster creates no timeline. It reserves one when it is promoted.
     let makes = !seen.is_primary() && seen.settings.standby_cluster.is_none();
     let timeline = if !makes { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
-    let timeline = timeline.max(first(seen, memory));
+    let timeline = timeline.max(first_timeline(seen, memory));
     Step::Acquire(TimelineClaim { after: seen.view().claim.revision, timeline })
 }
 
 /// Returns the first timeline of a cluster that this node has just created: that of its data, or
 /// the next one if a backup must still recover. A lower claim would look like old data.
-fn first(seen: &Observation, memory: &Memory) -> Timeline {
+fn first_timeline(seen: &Observation, memory: &Memory) -> Timeline {
     match &seen.storage.data {
         DataDirState::Present(control) if memory.bootstrap.running || control.recovery_signal => {
             let recovers = control.backup_label || control.state != ControlState::ShutDown;
-            Timeline(control.reached().0.saturating_add(u32::from(recovers)))
+            Timeline(control.wal_end_timeline().0.saturating_add(u32::from(recovers)))
         }
         _ => Timeline(0),
     }
@@ -78,7 +81,7 @@ fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
 
 /// Returns the highest timeline number that is used or reserved, without the reservation of
 /// `epoch`.
-pub fn used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeline {
+pub fn highest_used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeline {
     let view = seen.view();
     let own = Some(seen.timeline()).filter(|_| seen.postgres.process == ProcessState::Postmaster);
     let records = view.members.values().filter_map(|member| member.wal.timeline);
@@ -86,13 +89,13 @@ pub fn used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeli
         PeerReply::Answered(_, answer) => answer.timeline,
         _ => None,
     });
-    let known = [told(&view, epoch), memory.election.highest_timeline];
+    let known = [highest_in_view(&view, epoch), memory.election.highest_timeline];
     records.chain(answers).chain(own).chain(known).fold(Timeline(0), Timeline::max)
 }
 
 /// Returns the highest number that this view shows as used or reserved, without the reservation of
 /// `epoch`.
-pub fn told(view: &ClusterView, epoch: Option<Epoch>) -> Timeline {
+pub fn highest_in_view(view: &ClusterView, epoch: Option<Epoch>) -> Timeline {
     let ours = epoch.is_some() && view.epoch == epoch;
     let claimed = if ours { Timeline(view.claim.timeline.0.saturating_sub(1)) } else { view.claim.timeline };
     claimed.max(view.timeline())

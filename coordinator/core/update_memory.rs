@@ -21,7 +21,7 @@ use crate::task::Task;
 use crate::timeline;
 
 /// How long a standby keeps announcing its stop after the last decision that wanted it.
-const LEAVING: Duration = Duration::from_secs(5);
+const LEAVE_ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 /// How many former members are remembered.
 const FORMER_MEMBERS: usize = 16;
@@ -31,17 +31,17 @@ const FORMER_MEMBERS: usize = 16;
 pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     memory.lease.key_revision =
         seen.lease.map_or(memory.lease.key_revision, |held| memory.lease.key_revision.max(held.revision));
-    store(&mut memory, seen);
+    update_store(&mut memory, seen);
     memory.leader.switchover_checkpoints =
-        switchover::count_running(seen, memory.leader.switchover_checkpoints);
+        switchover::checkpoints_so_far(seen, memory.leader.switchover_checkpoints);
     let unreadable = matches!(seen.storage.data, DataDirState::Unreadable(_));
     memory.leader.unreadable_since = memory.leader.unreadable_since.or(Some(seen.now)).filter(|_| unreadable);
-    election(&mut memory, seen);
-    lease(&mut memory, seen);
+    update_election(&mut memory, seen);
+    update_lease(&mut memory, seen);
     if let Some(view) = &seen.store.view {
-        members(&mut memory, seen, view);
+        update_members(&mut memory, seen, view);
         memory.bootstrap.cluster_exists |= matches!(view.initialize, Initialize::Done(_));
-        slots(&mut memory.slots, seen, view);
+        update_slots(&mut memory.slots, seen, view);
     }
     if let Some(ended) = &seen.jobs.ended {
         job_ended(&mut memory, ended, seen.lease.map(|held| held.epoch));
@@ -49,24 +49,24 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
         // Another node claimed `initialize`, or the unfinished data directory was removed.
         memory.bootstrap.running = false;
     }
-    synchronous(&mut memory.sync, seen);
+    update_sync(&mut memory.sync, seen);
     if !seen.holds_lease() {
-        memory.intent = without_lease(memory.intent);
+        memory.intent = forget_leader_state(memory.intent);
     }
     memory
 }
 
 /// Notices a store that was restored from an old backup, and who may have led since.
-fn store(memory: &mut Memory, seen: &Observation) {
+fn update_store(memory: &mut Memory, seen: &Observation) {
     let store = &mut memory.store;
-    store.known.learn(seen, memory.lease.key_revision);
-    store.possible_leaders.learn(seen, store.known.old.is_some(), store.known.timeline);
+    store.known.update(seen, memory.lease.key_revision);
+    store.possible_leaders.update(seen, store.known.old.is_some(), store.known.timeline);
 }
 
 /// Notes since when the lease has been free, and when this standby last received WAL.
-fn election(memory: &mut Memory, seen: &Observation) {
+fn update_election(memory: &mut Memory, seen: &Observation) {
     let election = &mut memory.election;
-    election.lease_free_since = match seen.standing_of_key() {
+    election.lease_free_since = match seen.state_of_key() {
         LeaderKeyState::Free => election.lease_free_since.or(Some(seen.now)),
         _ => None,
     };
@@ -109,7 +109,7 @@ fn last_wal(seen: &Observation, before: Option<(Lsn, Moment)>) -> Option<(Lsn, M
 }
 
 /// Notes since when this node has held the lease.
-fn lease(memory: &mut Memory, seen: &Observation) {
+fn update_lease(memory: &mut Memory, seen: &Observation) {
     let lease = &mut memory.lease;
     lease.held_since = lease.held_since.or(Some(seen.now)).filter(|_| seen.holds_lease());
     // This node created the key in this epoch, so it is not an old key.
@@ -119,7 +119,7 @@ fn lease(memory: &mut Memory, seen: &Observation) {
 }
 
 /// Notes which members there are, and if their list is complete.
-fn members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
+fn update_members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
     let listed = view.members.contains_key(&seen.me.name);
     let known = is_still_known(&mut memory.store, seen, view);
     // A key with this node's name, but without its lease, does not show who led during its absence.
@@ -132,7 +132,7 @@ fn members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
     if election.members_complete && certain {
         list_members(election, view);
     }
-    let told = timeline::told(view, seen.lease.map(|held| held.epoch));
+    let told = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
     election.highest_timeline = election.highest_timeline.max(told);
 }
 
@@ -158,7 +158,7 @@ fn is_still_known(store: &mut StoreMemory, seen: &Observation, view: &ClusterVie
     let kept = store.last_epoch <= view.epoch;
     store.last_epoch = view.epoch;
     let Some((since, revision)) = store.outage else {
-        store.outage = (!seen.store.reachable).then_some((seen.store.seen, view.revision));
+        store.outage = (!seen.store.reachable).then_some((seen.store.last_answer_at, view.revision));
         return kept;
     };
     let short = seen.now.since(since) < seen.settings.ttl;
@@ -170,7 +170,7 @@ fn is_still_known(store: &mut StoreMemory, seen: &Observation, view: &ClusterVie
 }
 
 /// Notes when each member was last seen, because its slot is kept for `member_slots_ttl`.
-fn slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) {
+fn update_slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) {
     // For slots that an earlier leader retained, the retention time starts now.
     for slot in &view.status.retain_slots {
         if !slots.members_last_seen.contains_key(slot) {
@@ -189,13 +189,14 @@ fn slots(slots: &mut SlotMemory, seen: &Observation, view: &ClusterView) {
 }
 
 /// Forgets what no longer applies to synchronous replication.
-fn synchronous(sync: &mut SyncMemory, seen: &Observation) {
+fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
     // End the announcement when the server has restarted, or when no stop is wanted any more.
     let back = seen.jobs.ended.as_ref().is_some_and(|ended| {
         matches!(ended.task, Task::Restart { .. } | Task::CopySlots { .. } | Task::StartStandby { .. })
     });
-    let wanted =
-        |leaving: &LeavingStandby| seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVING;
+    let wanted = |leaving: &LeavingStandby| {
+        seen.jobs.running.is_some() || seen.now.since(leaving.wanted) < LEAVE_ANNOUNCEMENT
+    };
     sync.leaving = sync.leaving.filter(|leaving| !back && wanted(leaving));
     if seen.postgres.process != ProcessState::Postmaster {
         // The WAL of the next server process may end at another position.
@@ -207,12 +208,12 @@ fn synchronous(sync: &mut SyncMemory, seen: &Observation) {
     }
     let relied_on = silent_leader::is_replaceable(seen) && seen.holds_lease() && primary::is_uncovered(seen);
     sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| relied_on);
-    let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_return(seen);
+    let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);
     sync.replaced_record = sync.replaced_record.take().filter(kept);
 }
 
 /// Cancels what this node began as leader, because it does not hold the lease.
-fn without_lease(intent: Option<StopIntent>) -> Option<StopIntent> {
+fn forget_leader_state(intent: Option<StopIntent>) -> Option<StopIntent> {
     match intent {
         // A server that was stopped for a handover starts again as a standby, also in pause.
         Some(StopIntent::HandOver { .. } | StopIntent::Resume(_)) => Some(StopIntent::Demote),

@@ -115,17 +115,19 @@ fn main() -> ExitCode {
     let ended = match cli.command {
         _ if startup::pid1::is_first() => startup::pid1::run(),
         Some(DaemonCommand::Check { configfile }) => {
-            run(commands::check::run(installed(configfile).as_deref()))
+            run(commands::check::run(config_file(configfile).as_deref()))
         }
         Some(DaemonCommand::Doctor { configfile }) => {
-            run(commands::doctor::run(installed(configfile).as_deref()))
+            run(commands::doctor::run(config_file(configfile).as_deref()))
         }
         Some(DaemonCommand::Schema) => {
             println!("{:#}", config::schema());
             Ok(0)
         }
-        Some(DaemonCommand::Guard { arguments }) => Err(guard(&arguments)),
-        Some(DaemonCommand::Shell { arguments }) => Err(guard(&[vec!["shell".into()], arguments].concat())),
+        Some(DaemonCommand::Guard { arguments }) => Err(exec_guard(&arguments)),
+        Some(DaemonCommand::Shell { arguments }) => {
+            Err(exec_guard(&[vec!["shell".into()], arguments].concat()))
+        }
         Some(DaemonCommand::Witness { configfile }) => run(commands::witness::run(configfile.as_deref())),
         Some(DaemonCommand::Run { configfile }) => run(startup::run(configfile.as_deref())),
         None if cli.validate_config => {
@@ -157,14 +159,14 @@ fn main() -> ExitCode {
 
 /// The given file, or that of the package if there is one. Without both, the environment configures
 /// the node.
-fn installed(given: Option<PathBuf>) -> Option<PathBuf> {
+fn config_file(given: Option<PathBuf>) -> Option<PathBuf> {
     let file = PathBuf::from(config::NODE_FILE);
     given.or_else(|| file.try_exists().unwrap_or(true).then_some(file))
 }
 
 fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32> {
-    startup::crypto()?;
-    os::malloc::share();
+    startup::install_tls_provider()?;
+    os::malloc::use_one_arena();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
     let code = runtime.block_on(program);
@@ -174,7 +176,7 @@ fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32
 
 /// Replaces this process with `matriarch-guard`, which is small enough to run at every prompt.
 /// Returns only on an error.
-fn guard(arguments: &[OsString]) -> anyhow::Error {
+fn exec_guard(arguments: &[OsString]) -> anyhow::Error {
     let program = std::env::current_exe().map(|own| own.with_file_name("matriarch-guard"));
     let failed = program.and_then(|program| Err(Command::new(program).args(arguments).exec()));
     let error = failed.map_or_else(|error| error, |never: std::convert::Infallible| match never {});

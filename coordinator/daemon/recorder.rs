@@ -86,8 +86,8 @@ impl Recorder {
     }
 
     /// Records a decision if it differs from the previous one.
-    pub fn take(&mut self, observation: Observation, memory: Memory, decision: &Decision) {
-        if !is_news(self.last.as_ref(), &observation, decision) {
+    pub fn record(&mut self, observation: Observation, memory: Memory, decision: &Decision) {
+        if !is_worth_recording(self.last.as_ref(), &observation, decision) {
             self.quiet += 1;
             return;
         }
@@ -121,7 +121,7 @@ impl Drop for RecorderChannel {
 
 /// Returns true if a decision must be recorded: it has a new reason, a finished job, or unusual steps.
 /// An idle leader is recorded only once.
-fn is_news(last: Option<&Decision>, observation: &Observation, decision: &Decision) -> bool {
+fn is_worth_recording(last: Option<&Decision>, observation: &Observation, decision: &Decision) -> bool {
     let routine = |step: &Step| match step {
         Step::Ask(_) | Step::AskToDetach(_) => true,
         Step::Slots(changes) => changes
@@ -150,7 +150,7 @@ impl RecorderThread {
     ) {
         // Errors in the old files are reported by the next write.
         let earlier = recording::read(self.ring.dir()).unwrap_or_default();
-        recollection.precede(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
+        recollection.prepend(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
         for (entry, recorded) in decisions {
             self.keep(entry, &recorded);
         }
@@ -259,11 +259,11 @@ impl RecorderFiles {
         let path = self.dir.join(NEW);
         let mut open = RecorderFile::at(&path)?;
         match open.begins(&self.header)? {
-            HeaderState::AsToday => return Ok(open),
+            HeaderState::Current => return Ok(open),
             // If the header is incomplete, the file contains nothing else.
             HeaderState::Unfinished if open.len > 0 => open.file.set_len(0)?,
             HeaderState::Unfinished => {}
-            HeaderState::Otherwise => {
+            HeaderState::Different => {
                 drop(open);
                 files::rename(&path, &self.dir.join(OLD))?;
                 open = RecorderFile::at(&path)?;
@@ -277,11 +277,11 @@ impl RecorderFiles {
 /// The state of the header of a file.
 enum HeaderState {
     /// The header is the current one.
-    AsToday,
+    Current,
     /// The file is empty, or its header is incomplete.
     Unfinished,
     /// The header is from another version, or is not ours.
-    Otherwise,
+    Different,
 }
 
 impl RecorderFile {
@@ -308,9 +308,9 @@ impl RecorderFile {
         (&self.file).take(FIRST_LINE).read_to_end(&mut begin)?;
         let first = begin.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         Ok(match recording::header(first) {
-            Some(first) if first == *header && first.matriarch_decisions == FORMAT => HeaderState::AsToday,
+            Some(first) if first == *header && first.matriarch_decisions == FORMAT => HeaderState::Current,
             None if !begin.contains(&b'\n') && self.len < FIRST_LINE => HeaderState::Unfinished,
-            _ => HeaderState::Otherwise,
+            _ => HeaderState::Different,
         })
     }
 
@@ -403,7 +403,7 @@ mod tests {
             me: ThisNode {
                 name: config::NodeName::new("n1").unwrap(),
                 tags: config::Tags::default(),
-                withheld: Vec::new(),
+                leader_obstacles: Vec::new(),
                 restores: false,
                 bootstrap: BootstrapPermission::Never,
                 repair: AllowedRepairs::default(),
@@ -413,7 +413,7 @@ mod tests {
                 view: Some(Arc::new(view)),
                 reachable: true,
                 silent: false,
-                seen: Moment(7),
+                last_answer_at: Moment(7),
                 released: None,
                 failover_due: None,
                 restored: None,
@@ -448,7 +448,7 @@ mod tests {
 
     fn record(recorder: &mut Recorder, seen: &Observation) {
         let decision = coordinator::decide(seen, Memory::default());
-        recorder.take(seen.clone(), Memory::default(), &decision);
+        recorder.record(seen.clone(), Memory::default(), &decision);
     }
 
     fn with_document() -> ClusterView {
@@ -528,14 +528,14 @@ mod tests {
         let entries: Vec<DecisionSummary> =
             written(dir.path(), 2).into_iter().map(|recorded| recorded.1).collect();
         assert_eq!(entries.iter().map(|entry| entry.quiet).collect::<Vec<_>>(), [0, 999]);
-        assert_eq!(memory.tell(None, None), entries);
+        assert_eq!(memory.latest(None, None), entries);
         let text = std::fs::read_to_string(dir.path().join(NEW)).unwrap();
         assert!(!text.contains("hunter2"), "{text}");
 
         // The next run of the daemon loads the old decisions.
         let memory = RecentDecisions::default();
         drop(start(dir.path(), memory.clone()));
-        let remembers = || Some(memory.tell(None, None)).filter(|told| !told.is_empty());
+        let remembers = || Some(memory.latest(None, None)).filter(|told| !told.is_empty());
         assert_eq!(soon(remembers), entries);
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::data_dir::audit as journal;
 use crate::node::decisions::SavedMemory;
-use crate::postgres::{Paths, off_loop};
+use crate::postgres::{Paths, run_blocking};
 
 /// How long a member may take to close its log.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,9 +39,9 @@ impl StoreConnection {
     /// or its address is in use.
     pub fn open(node: &NodeConfig, paths: &Paths) -> Result<Self, StoreError> {
         Ok(match &node.store {
-            None => Self::Nowhere(lines(node)),
+            None => Self::Nowhere(advice_without_store(node)),
             Some(StoreConfig::Raft(raft)) if raft.self_addr.is_some() => {
-                Self::Member(match not_alone(node.matriarch.single, &node.scope, &node.name, paths) {
+                Self::Member(match why_not_alone(node.matriarch.single, &node.scope, &node.name, paths) {
                     Some(why) => EmbeddedMember::start_not_alone(raft, why)?,
                     None => EmbeddedMember::start(raft)?,
                 })
@@ -54,10 +54,10 @@ impl StoreConnection {
     ///
     /// # Errors
     /// [`StoreError::Settings`] if an address or a certificate cannot be used.
-    pub async fn connect(&self, keys: ClusterKeys, patience: Duration) -> Result<Dcs, StoreError> {
+    pub async fn connect(&self, keys: ClusterKeys, time_limit: Duration) -> Result<Dcs, StoreError> {
         match self {
-            Self::Network(store) => Dcs::connect(store, keys, patience).await,
-            Self::Member(member) => Ok(Dcs::embedded(member, keys, patience)),
+            Self::Network(store) => Dcs::connect(store, keys, time_limit).await,
+            Self::Member(member) => Ok(Dcs::embedded(member, keys, time_limit)),
             Self::Nowhere(_) => Err(StoreError::Settings("the configuration names no store".to_owned())),
         }
     }
@@ -80,7 +80,7 @@ impl StoreConnection {
     }
 
     /// The address of etcd for messages. The embedded store names its missing members itself.
-    pub fn place(&self) -> String {
+    pub fn address(&self) -> String {
         match self {
             Self::Network(store) if !store.is_embedded() => format!(" at {}", store.place()),
             _ => String::new(),
@@ -180,7 +180,7 @@ impl StoreConnection {
 /// Returns why this node must not create a store alone, with advice. `None` if it may. If the cluster
 /// had a store before, its other members may still have it, and a second one could have a second
 /// leader.
-fn not_alone(single: bool, scope: &str, me: &NodeName, paths: &Paths) -> Option<String> {
+fn why_not_alone(single: bool, scope: &str, me: &NodeName, paths: &Paths) -> Option<String> {
     (!single && SavedMemory::load(paths, scope).may_have_others(me)).then(|| {
         format!(
             "the cluster {scope} has had other members, so this node does not begin a new store alone. Write the other members into \
@@ -191,9 +191,9 @@ fn not_alone(single: bool, scope: &str, me: &NodeName, paths: &Paths) -> Option<
 }
 
 /// Advice for a configuration without a store.
-fn lines(node: &NodeConfig) -> String {
+fn advice_without_store(node: &NodeConfig) -> String {
     let postgresql = &node.postgresql;
-    let raft = RaftConfig::proposal(&postgresql.connect_address.host, &postgresql.data_dir);
+    let raft = RaftConfig::example_section(&postgresql.connect_address.host, &postgresql.data_dir);
     format!(
         "the configuration names no store, so this node can neither lead nor follow: it waits. \
          If this node belongs to a cluster of three, write on each of them, each with its own self_addr and the two others as \
@@ -205,23 +205,24 @@ fn lines(node: &NodeConfig) -> String {
 /// Runs as long as the node.
 pub async fn record(connection: StoreConnection, me: NodeName, paths: Paths) {
     loop {
-        let act = act(&connection.member_change().await, &me, &paths);
+        let act = audit_event(&connection.member_change().await, &me, &paths);
         let paths = paths.clone();
-        let written = off_loop(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
+        let written =
+            run_blocking(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
             tracing::error!("the audit lacks a change of the embedded store's members: {error}");
         }
     }
 }
 
-fn act(change: &MemberChange, me: &NodeName, paths: &Paths) -> AuditEvent {
+fn audit_event(change: &MemberChange, me: &NodeName, paths: &Paths) -> AuditEvent {
     let name = match change.act {
         MemberAction::Admitted => "store add",
         MemberAction::Joined => "store join",
         MemberAction::Votes => "store vote",
         MemberAction::Removed => "store remove",
     };
-    let act = journal::act(me.as_str(), name, paths);
+    let act = journal::new_event(me.as_str(), name, paths);
     AuditEvent { who: change.who(), what: change.member.clone(), why: format!("it {}", change.act), ..act }
 }
 
@@ -253,7 +254,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("data"));
         let me = NodeName::new("n1").unwrap();
-        let why = |single| not_alone(single, "demo", &me, &paths);
+        let why = |single| why_not_alone(single, "demo", &me, &paths);
         assert_eq!(why(false), None);
         let members = |names: &[&str]| {
             let mut kept = serde_json::to_value(coordinator::KnownStore::default()).unwrap();

@@ -18,7 +18,7 @@ use rustix::net::{
 use fencing::protocol::{FencerCommand, LARGEST, NONCE, NONCE_FILE, SOCKET};
 
 /// Delay before a failed write is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Stack size of the thread. It is small, because all memory of the process is locked.
 const STACK: usize = 128 << 10;
 
@@ -44,7 +44,7 @@ impl AdoptionSocket {
         let write = move || {
             for nonce in nonces {
                 while write(&nonce).and_then(|()| listen_here(&opened)).is_err() {
-                    std::thread::park_timeout(AGAIN);
+                    std::thread::park_timeout(RETRY_DELAY);
                 }
             }
         };
@@ -65,7 +65,7 @@ impl AdoptionSocket {
     }
 
     /// Accepts a connection of the same user.
-    pub fn answer(&self) -> Option<OwnedFd> {
+    pub fn accept(&self) -> Option<OwnedFd> {
         let guest = accept_with(self.listener()?, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok()?;
         let peer = socket_peercred(&guest).ok()?;
         (peer.uid == rustix::process::geteuid()).then_some(guest)
@@ -80,7 +80,7 @@ impl AdoptionSocket {
 
     /// Returns true if the first message contains the current nonce. Then a new nonce is written,
     /// because each is valid once.
-    pub fn admit(&mut self, first: Option<&FencerCommand>) -> bool {
+    pub fn has_valid_nonce(&mut self, first: Option<&FencerCommand>) -> bool {
         if first != Some(&FencerCommand::Claim(self.nonce)) {
             return false;
         }

@@ -36,12 +36,12 @@ impl CgroupKiller {
     }
 
     /// Sets the postmaster of the control group to kill.
-    pub fn guard(&self, postmaster: Option<&OwnedFd>) {
-        let _ = self.0.try_send(CgroupMessage::Guard(postmaster.and_then(number)));
+    pub fn set_postmaster(&self, postmaster: Option<&OwnedFd>) {
+        let _ = self.0.try_send(CgroupMessage::Guard(postmaster.and_then(pid_of)));
     }
 
     /// Kills the control group.
-    pub fn strike(&self) {
+    pub fn kill(&self) {
         let _ = self.0.try_send(CgroupMessage::Strike);
     }
 }
@@ -58,7 +58,7 @@ fn serve(told: &Receiver<CgroupMessage>) {
 }
 
 /// The process ID of a pidfd (`man 2 pidfd_open`).
-fn number(handle: &OwnedFd) -> Option<u32> {
+fn pid_of(handle: &OwnedFd) -> Option<u32> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", handle.as_raw_fd())).ok()?;
     info.lines().find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()
 }

@@ -31,16 +31,16 @@ use fencing::protocol::{FencerCommand, FencerReport, LARGEST};
 use fencing::test_faults::{self, Safety};
 
 /// How often an armed fencer measures its wake-up delay.
-const SAMPLE: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// After this share of the remaining time, in percent, the deadline is checked again. Linux slews a
 /// clock by at most 10 %, so the deadline cannot pass earlier.
 const CERTAIN: u32 = 85;
 /// Pause between two checks shortly before the deadline.
-const NEAR: Duration = Duration::from_millis(1);
+const INTERVAL_NEAR_DEADLINE: Duration = Duration::from_millis(1);
 /// Pause between two attempts to kill the instance.
-const AGAIN: Duration = Duration::from_millis(100);
+const KILL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long one attempt waits for the killed processes to end.
-const ATTEMPT: Duration = Duration::from_millis(500);
+const KILL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The state of the fencer.
 struct FencerState {
@@ -48,7 +48,7 @@ struct FencerState {
     postmaster: Option<OwnedFd>,
     groups: CgroupKiller,
     /// The postmaster was alive at the deadline and was killed.
-    struck: bool,
+    has_killed: bool,
     watchdog: Watchdog,
     firewall: Firewall,
     /// Processes that still ran without their postmaster when the fencer was disarmed, with their
@@ -65,12 +65,12 @@ struct FencerState {
 ///
 /// # Errors
 /// If the kernel provides no timer or no thread. The daemon notices that the fencer has ended.
-pub fn keep(daemon: OwnedFd) -> io::Result<()> {
+pub fn run(daemon: OwnedFd) -> io::Result<()> {
     // Block signals before other threads start, because they inherit the setting.
     privileges::ignore_signals();
     // Start this thread before taking the privileges, because only the event loop needs them.
     let mut adoption_socket = AdoptionSocket::open()?;
-    let granted = privileges::take();
+    let granted = privileges::request();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
     let report = FencerReport { pid: std::process::id(), granted, ..FencerReport::default() };
     let (sample, buffer) = (Moment::default(), vec![0; LARGEST]);
@@ -81,7 +81,7 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
         armed,
         postmaster,
         groups,
-        struck,
+        has_killed: struck,
         watchdog,
         firewall,
         leftovers,
@@ -93,10 +93,10 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
     };
     let mut daemon = Some(daemon);
     let mut guest = None;
-    fencer.tell(daemon.as_ref());
+    fencer.send_report(daemon.as_ref());
     let mut now = Moment::now();
     loop {
-        let due = fencer.set(&timer, now)?;
+        let due = fencer.set_timer(&timer, now)?;
         let standbys = fencer.remote.socket(now);
         let ready = wait(
             [&timer, fencer.firewall.changed()],
@@ -109,37 +109,37 @@ pub fn keep(daemon: OwnedFd) -> io::Result<()> {
             fencer.note_waking(due);
         }
         if ready.firewall {
-            fencer.firewall.heard();
+            fencer.firewall.clear_event();
         }
-        if ready.daemon && !fencer.hear(daemon.as_ref()) {
+        if ready.daemon && !fencer.read_daemon(daemon.as_ref()) {
             daemon = None;
-            fencer.remote.lost_daemon(Moment::now());
+            fencer.remote.note_daemon_end(Moment::now());
         }
         if ready.adoption_socket {
-            guest = adoption_socket.answer();
+            guest = adoption_socket.accept();
         } else if ready.guest
             && let Some(successor) = guest.take()
         {
             let first = AdoptionSocket::first_message(&successor);
             if first == Some(FencerCommand::RestPort) {
                 fencer.remote.expect_daemon();
-                fencer.rest_port.give(&successor);
-            } else if adoption_socket.admit(first.as_ref()) {
+                fencer.rest_port.hand_over(&successor);
+            } else if adoption_socket.has_valid_nonce(first.as_ref()) {
                 daemon = Some(successor);
                 fencer.remote.set(None);
                 fencer.report.number = 0;
-                fencer.tell(daemon.as_ref());
+                fencer.send_report(daemon.as_ref());
             }
         }
-        fencer.rest_port.watch(daemon.is_some(), Moment::now());
+        fencer.rest_port.note_daemon(daemon.is_some(), Moment::now());
         if ready.standby {
             fencer.answer_standby(daemon.as_ref());
         }
-        fencer.judge(daemon.as_ref());
-        fencer.tend(daemon.as_ref());
+        fencer.kill_if_expired(daemon.as_ref());
+        fencer.maintain_guards(daemon.as_ref());
         now = Moment::now();
         let has_work = fencer.armed.is_some()
-            || fencer.rest_port.closes().is_some()
+            || fencer.rest_port.closing_time().is_some()
             || fencer.remote.is_awaited(now)
             || fencer.watchdog.is_open()
             || !fencer.leftovers.is_empty();
@@ -171,7 +171,7 @@ fn wait(
     let mut sources = vec![PollFd::new(timer, PollFlags::IN), PollFd::new(firewall, PollFlags::IN)];
     let first = daemon.or_else(|| adoption_socket.listener());
     // Until the disk has created the socket, check for it regularly.
-    let pause = Timespec { tv_sec: 0, tv_nsec: AGAIN.subsec_nanos().into() };
+    let pause = Timespec { tv_sec: 0, tv_nsec: KILL_RETRY_DELAY.subsec_nanos().into() };
     // Without a daemon and socket, a placeholder keeps the indexes below correct.
     sources.push(
         first.map_or_else(
@@ -202,23 +202,23 @@ impl FencerState {
     ///
     /// The timer fires exactly at the deadline of the first clock. For the second clock, it fires
     /// earlier and checks again at shorter intervals. `since` is when the loop last checked its state.
-    fn set(&mut self, timer: &OwnedFd, since: Moment) -> io::Result<Moment> {
+    fn set_timer(&mut self, timer: &OwnedFd, since: Moment) -> io::Result<Moment> {
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let now = Now::read();
         if now.boot >= self.sample {
-            self.sample = now.boot + SAMPLE;
+            self.sample = now.boot + SAMPLE_INTERVAL;
         }
         let next = self.armed.as_ref().map(|(deadline, _)| {
-            if deadline.passed(now) {
-                return now.boot + AGAIN;
+            if deadline.has_passed(now) {
+                return now.boot + KILL_RETRY_DELAY;
             }
             let left = Duration::from_nanos(deadline.raw.saturating_sub(now.raw));
-            let look = now.boot + (left * CERTAIN / 100).max(NEAR);
+            let look = now.boot + (left * CERTAIN / 100).max(INTERVAL_NEAR_DEADLINE);
             deadline.boot.min(look).min(self.sample)
         });
-        let leaves = (!self.leftovers.is_empty()).then(|| now.boot + AGAIN);
-        let tended = self.watchdog.next(self.armed.as_ref().map(|(deadline, _)| *deadline), now);
-        let next = [next, leaves, tended, self.rest_port.closes(), self.remote.next(since)]
+        let leaves = (!self.leftovers.is_empty()).then(|| now.boot + KILL_RETRY_DELAY);
+        let tended = self.watchdog.next_check(self.armed.as_ref().map(|(deadline, _)| *deadline), now);
+        let next = [next, leaves, tended, self.rest_port.closing_time(), self.remote.next_change(since)]
             .into_iter()
             .flatten()
             .min();
@@ -238,15 +238,15 @@ impl FencerState {
     }
 
     /// Processes all messages of the daemon. Returns false if the connection is closed.
-    fn hear(&mut self, daemon: Option<&OwnedFd>) -> bool {
+    fn read_daemon(&mut self, daemon: Option<&OwnedFd>) -> bool {
         let Some(daemon) = daemon else { return false };
         let mut buffer = std::mem::take(&mut self.buffer);
-        let is_there = self.hear_all(daemon, &mut buffer);
+        let is_there = self.read_messages(daemon, &mut buffer);
         self.buffer = buffer;
         is_there
     }
 
-    fn hear_all(&mut self, daemon: &OwnedFd, buffer: &mut [u8]) -> bool {
+    fn read_messages(&mut self, daemon: &OwnedFd, buffer: &mut [u8]) -> bool {
         loop {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -263,52 +263,52 @@ impl FencerState {
                 _ => None,
             });
             if let Some(order) = buffer.get(..said).and_then(FencerCommand::decode) {
-                self.obey(order, descriptor, daemon);
+                self.handle_command(order, descriptor, daemon);
             }
         }
     }
 
-    fn obey(&mut self, order: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
-        self.remote.heard_daemon();
+    fn handle_command(&mut self, order: FencerCommand, descriptor: Option<OwnedFd>, daemon: &OwnedFd) {
+        self.remote.note_daemon_message();
         match order {
             FencerCommand::Arm { number, deadline, home } => {
                 // The daemon may start a server next, so no standby may hear that all have ended.
                 self.remote.set(None);
-                let deadline = self.armed.take().map_or(deadline, |(before, _)| before.then(deadline));
+                let deadline = self.armed.take().map_or(deadline, |(before, _)| before.updated(deadline));
                 self.armed = Some((deadline, home));
                 if descriptor.is_some() {
-                    self.cover(descriptor);
+                    self.set_postmaster(descriptor);
                 }
                 self.report.number = number;
-                self.tell(Some(daemon));
+                self.send_report(Some(daemon));
             }
             FencerCommand::Extend { number, deadline } => {
                 if let Some((before, _)) = &mut self.armed {
-                    *before = before.then(deadline);
+                    *before = before.updated(deadline);
                 }
                 self.report.number = number;
-                self.tell(Some(daemon));
+                self.send_report(Some(daemon));
             }
             FencerCommand::Bound { number, deadline } => {
                 if let Some((before, _)) = &mut self.armed {
                     *before = before.no_later_than(deadline);
                 }
                 self.report.number = number;
-                self.tell(Some(daemon));
+                self.send_report(Some(daemon));
             }
             FencerCommand::Disarm { number } => {
                 match self.armed {
-                    Some(_) => self.leftovers = self.left_over(),
+                    Some(_) => self.leftovers = self.leftover_processes(),
                     None => self.firewall.expect_old_rules(),
                 }
                 self.remote.set(None);
                 self.armed = None;
                 self.report.number = number;
-                self.tell(Some(daemon));
+                self.send_report(Some(daemon));
             }
-            FencerCommand::Cover => self.cover(descriptor),
+            FencerCommand::Cover => self.set_postmaster(descriptor),
             FencerCommand::RestPort => self.rest_port.keep(descriptor),
-            FencerCommand::Watch(wish) => self.watchdog.wish(wish),
+            FencerCommand::Watch(wish) => self.watchdog.configure(wish),
             FencerCommand::Firewall(filter) => self.firewall.set(filter),
             FencerCommand::Remote(terms) => {
                 let guarded = self.armed.as_ref().map(|(deadline, _)| deadline.epoch);
@@ -319,8 +319,8 @@ impl FencerState {
         }
     }
 
-    fn cover(&mut self, postmaster: Option<OwnedFd>) {
-        self.groups.guard(postmaster.as_ref());
+    fn set_postmaster(&mut self, postmaster: Option<OwnedFd>) {
+        self.groups.set_postmaster(postmaster.as_ref());
         self.postmaster = postmaster;
     }
 
@@ -332,41 +332,41 @@ impl FencerState {
             && let Some((deadline, _)) = &mut self.armed
         {
             *deadline = deadline.no_later_than(Deadline::grace(Duration::ZERO, now));
-            self.judge(daemon);
+            self.kill_if_expired(daemon);
         }
         self.remote.answer(&request, Moment::now());
     }
 
     /// Kills the instance if its deadline has passed.
-    fn judge(&mut self, daemon: Option<&OwnedFd>) {
+    fn kill_if_expired(&mut self, daemon: Option<&OwnedFd>) {
         let Some((deadline, home)) = &self.armed else { return };
         let due = *deadline;
         let now = Now::read();
         // Kill the instance shortly before the watchdog would reset the host.
-        if !due.passed(now) && !self.watchdog.is_about_to_fire(now.boot) {
+        if !due.has_passed(now) && !self.watchdog.is_about_to_fire(now.boot) {
             return;
         }
         if test_faults::lacks(Safety::Fencer) {
             return;
         }
-        self.groups.strike();
+        self.groups.kill();
         // Kill the postmaster first: it then forks no more, and this needs no scan of the process
         // table.
         let struck = self.postmaster.as_ref().is_some_and(|postmaster| {
             !has_ended(postmaster) && pidfd_send_signal(postmaster, Signal::KILL).is_ok()
         });
-        self.struck |= struck;
+        self.has_killed |= struck;
         // If something cannot be killed, the next round tries again.
-        if let Ok(mut killed) = kill(home, ATTEMPT) {
+        if let Ok(mut killed) = kill(home, KILL_ATTEMPT_TIMEOUT) {
             // All processes may have ended before the scan could count them.
-            killed.processes = killed.processes.max(u64::from(std::mem::take(&mut self.struck)));
-            self.fired(due, killed, daemon);
+            killed.processes = killed.processes.max(u64::from(std::mem::take(&mut self.has_killed)));
+            self.record_kill(due, killed, daemon);
         }
     }
 
     /// The processes that still run without their postmaster. Empty if the postmaster runs, because
     /// then the server takes no writes or should continue.
-    fn left_over(&self) -> Vec<(u32, u64)> {
+    fn leftover_processes(&self) -> Vec<(u32, u64)> {
         let (Some((_, home)), Some(postmaster)) = (&self.armed, &self.postmaster) else { return Vec::new() };
         if !has_ended(postmaster) || !(self.watchdog.is_open() || self.firewall.is_installed()) {
             return Vec::new();
@@ -378,12 +378,12 @@ impl FencerState {
 
     /// Maintains the watchdog and the firewall while armed, and closes them when no process can serve
     /// clients any more.
-    fn tend(&mut self, daemon: Option<&OwnedFd>) {
+    fn maintain_guards(&mut self, daemon: Option<&OwnedFd>) {
         match &self.armed {
             Some((deadline, _)) => {
                 let now = Now::read();
-                self.watchdog.keep(*deadline, now);
-                self.firewall.keep(*deadline, now);
+                self.watchdog.maintain(*deadline, now);
+                self.firewall.keep_open(*deadline, now);
             }
             None => {
                 let is_there = |(pid, started): &(u32, u64)| {
@@ -396,29 +396,29 @@ impl FencerState {
                 }
             }
         }
-        let (watch, firewall) = (self.watchdog.watch(), self.firewall.state());
+        let (watch, firewall) = (self.watchdog.state(), self.firewall.state());
         if (self.report.watch, self.report.firewall, self.report.remote)
             != (watch, firewall, self.remote.report)
         {
             self.report.remote = self.remote.report;
             (self.report.watch, self.report.firewall) = (watch, firewall);
-            self.tell(daemon);
+            self.send_report(daemon);
         }
     }
 
-    fn fired(&mut self, due: Deadline, killed: Killed, daemon: Option<&OwnedFd>) {
+    fn record_kill(&mut self, due: Deadline, killed: Killed, daemon: Option<&OwnedFd>) {
         // Either clock may have ended the deadline. The first one also counts suspend.
         let from = due.boot.min(killed.signalled);
         self.armed = None;
         self.postmaster = None;
-        self.remote.killed(Moment::now());
+        self.remote.note_kill(Moment::now());
         self.report.kills += 1;
         self.report.signalled = nanos(killed.signalled.since(from));
         self.report.gone = nanos(killed.gone.since(from));
-        self.tell(daemon);
+        self.send_report(daemon);
         // Close the watchdog before writing to the disk, because a disk that hangs would make it
         // reset the host.
-        self.tend(daemon);
+        self.maintain_guards(daemon);
         let fired = LastKill {
             at: wall_clock(),
             epoch: due.epoch.0,
@@ -429,11 +429,11 @@ impl FencerState {
         };
         // Write to the disk last, because it may hang.
         let _ = std::fs::write(FILE, fired.line());
-        self.tell(daemon);
+        self.send_report(daemon);
     }
 
     /// Sends a report without waiting for the daemon.
-    fn tell(&mut self, daemon: Option<&OwnedFd>) {
+    fn send_report(&mut self, daemon: Option<&OwnedFd>) {
         let Some(daemon) = daemon else { return };
         let in_force = self.armed.as_ref().map(|(deadline, _)| *deadline);
         self.report.remote = self.remote.report;

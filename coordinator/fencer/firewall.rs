@@ -27,13 +27,13 @@ const CERTAIN: u32 = 90;
 /// The timeout is renewed after this share of it, in percent.
 const RENEWED: u32 = 80;
 /// Shorter timeouts are not set: the deadline is about to pass.
-const SHORTEST: Duration = Duration::from_millis(20);
+const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 /// If a transaction takes longer, it is repeated, because the timeout began late.
-const LATE: Duration = Duration::from_millis(50);
+const MAX_TRANSACTION_TIME: Duration = Duration::from_millis(50);
 /// Maximum number of transactions for one deadline.
 const TRIES: u32 = 5;
 /// Time limit for the last transaction when the fencer ends.
-const END: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Messages to the thread.
 enum FirewallMessage {
@@ -84,7 +84,7 @@ impl Firewall {
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.
     pub fn set(&mut self, filter: FirewallPort) {
         if filter.wanted && !self.installed {
-            self.say(FirewallMessage::Test(filter.clone()));
+            self.send(FirewallMessage::Test(filter.clone()));
         }
         self.filter = Some(filter);
         self.served = None;
@@ -101,7 +101,7 @@ impl Firewall {
     }
 
     /// Clears the event of `changed`.
-    pub fn heard(&self) {
+    pub fn clear_event(&self) {
         let _ = rustix::io::read(&*self.changed, &mut [0; 8]);
     }
 
@@ -116,7 +116,7 @@ impl Firewall {
     }
 
     /// Keeps the port open until this deadline.
-    pub fn keep(&mut self, deadline: Deadline, now: Now) {
+    pub fn keep_open(&mut self, deadline: Deadline, now: Now) {
         let Some(filter) = self.filter.clone() else { return };
         if !filter.wanted {
             return self.remove();
@@ -124,18 +124,18 @@ impl Firewall {
         if self.served == Some(deadline) && now.boot < self.again {
             return;
         }
-        let span = span(deadline, now);
-        if span < SHORTEST {
+        let span = open_time(deadline, now);
+        if span < MIN_TIMEOUT {
             return;
         }
         (self.served, self.again, self.installed) = (Some(deadline), now.boot + span * RENEWED / 100, true);
-        self.say(FirewallMessage::Open(filter, deadline));
+        self.send(FirewallMessage::Open(filter, deadline));
     }
 
     /// Removes the rules. Call it only when no process can serve clients any more.
     pub fn remove(&mut self) {
         if let Some(filter) = self.filter.clone().filter(|_| self.installed) {
-            self.say(FirewallMessage::Remove(filter));
+            self.send(FirewallMessage::Remove(filter));
             (self.installed, self.served) = (false, None);
         }
     }
@@ -143,17 +143,17 @@ impl Firewall {
     /// Waits until the thread has processed all messages.
     pub fn finish(self) {
         drop(self.tell);
-        let _ = self.ended.recv_timeout(END);
+        let _ = self.ended.recv_timeout(EXIT_TIMEOUT);
     }
 
-    fn say(&self, word: FirewallMessage) {
+    fn send(&self, word: FirewallMessage) {
         // This cannot fail, because the thread runs as long as the sender exists.
         let _ = self.tell.send(word);
     }
 }
 
 /// How long the port may stay open after `now`.
-fn span(deadline: Deadline, now: Now) -> Duration {
+fn open_time(deadline: Deadline, now: Now) -> Duration {
     let left = Duration::from_nanos(deadline.raw.saturating_sub(now.raw));
     now.boot.until(deadline.boot).min(left) * CERTAIN / 100
 }
@@ -171,7 +171,7 @@ fn serve(told: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd)
     let mut current = None;
     while let Ok(word) = told.recv() {
         let done = match &tables {
-            Ok(tables) => obey(tables, word, &mut current),
+            Ok(tables) => apply(tables, word, &mut current),
             Err(error) => Err(io::Error::from_raw_os_error(error.raw_os_error().unwrap_or(libc::EIO))),
         };
         let now = done.unwrap_or_else(|error| {
@@ -184,7 +184,7 @@ fn serve(told: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd)
     }
 }
 
-fn obey(
+fn apply(
     tables: &Nftables,
     word: FirewallMessage,
     current: &mut Option<FirewallPort>,
@@ -199,8 +199,8 @@ fn obey(
             let mut is_late = false;
             for _ in 0..TRIES {
                 let now = Now::read();
-                let span = span(deadline, now);
-                if span < SHORTEST {
+                let span = open_time(deadline, now);
+                if span < MIN_TIMEOUT {
                     // This thread was frozen before the last transaction, so its timeout is too long.
                     if is_late {
                         tables.close(&filter)?;
@@ -213,7 +213,7 @@ fn obey(
                     tables.install(&filter, span)?;
                 }
                 *current = Some(filter.clone());
-                is_late = Moment::now().since(now.boot) >= LATE;
+                is_late = Moment::now().since(now.boot) >= MAX_TRANSACTION_TIME;
                 if !is_late {
                     break;
                 }

@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
-    match stdin.as_fd().try_clone_to_owned().and_then(event_loop::keep) {
+    match stdin.as_fd().try_clone_to_owned().and_then(event_loop::run) {
         Ok(()) => ExitCode::SUCCESS,
         // The daemon notices the end of the fencer, not its exit status.
         Err(_) => ExitCode::FAILURE,

@@ -20,9 +20,9 @@ pub fn ignore_signals() {
 }
 
 /// Requests all privileges.
-pub fn take() -> Granted {
+pub fn request() -> Granted {
     let spared = std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
-    rehearse();
+    warm_up();
     let ample = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
     let locked = if ample {
         mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE)
@@ -34,7 +34,7 @@ pub fn take() -> Granted {
 
 /// Scans the process table once for an instance that does not exist. This loads the code and memory
 /// for later scans.
-fn rehearse() {
+fn warm_up() {
     let nobody = DataDirIdentity::known(b"matriarch-rehearsal".to_vec(), "/nonexistent".into(), None);
     let sessions = std::iter::once(u32::MAX).collect();
     let _ = ProcessScan::of(&nobody, DirectoryMatch::Identity, &sessions);

@@ -11,13 +11,13 @@ use fencing::remote::{FencerRequest, FencerVerdict, PACKET};
 
 /// How much longer a daemon that has ended is awaited than a stopped one. systemd starts it again
 /// after 1 s, and Postgres then needs no failover.
-const RESTART: Duration = Duration::from_secs(2);
+const RESTART_GRACE: Duration = Duration::from_secs(2);
 /// At most `PACKETS` are read in this time. The fencer has real-time priority, so a flood would take
 /// a core from Postgres.
-const WINDOW: Duration = Duration::from_millis(100);
+const RATE_WINDOW: Duration = Duration::from_millis(100);
 const PACKETS: u32 = 50;
 /// How long the fencer stays after a kill, to tell the standbys.
-const STAYS: Duration = Duration::from_secs(3);
+const TIME_AFTER_KILL: Duration = Duration::from_secs(3);
 
 /// A request and its sender.
 pub type ReceivedRequest = (FencerRequest, SocketAddr);
@@ -58,7 +58,7 @@ impl RemotePort {
     }
 
     /// Notes that the daemon has sent a message. After a kill it then decides itself who leads.
-    pub fn heard_daemon(&mut self) {
+    pub fn note_daemon_message(&mut self) {
         self.absent = None;
         if self.fenced_until.is_some() {
             self.set(None);
@@ -66,21 +66,21 @@ impl RemotePort {
     }
 
     /// Notes that the daemon has ended.
-    pub fn lost_daemon(&mut self, now: Moment) {
+    pub fn note_daemon_end(&mut self, now: Moment) {
         self.absent = Some((DaemonAbsence::Ended, now));
     }
 
     /// Notes that a new daemon is starting. It has time until the deadline.
     pub fn expect_daemon(&mut self) {
         if let Some((_, terms)) = &mut self.open {
-            terms.patience = None;
+            terms.time_limit = None;
         }
     }
 
     /// Notes that no process of Postgres is left.
-    pub fn killed(&mut self, now: Moment) {
+    pub fn note_kill(&mut self, now: Moment) {
         if let Some((_, terms)) = &self.open {
-            (self.fenced_until, self.report.fenced) = (Some(now + STAYS), terms.revision);
+            (self.fenced_until, self.report.fenced) = (Some(now + TIME_AFTER_KILL), terms.revision);
         }
     }
 
@@ -90,7 +90,7 @@ impl RemotePort {
     }
 
     /// The next time at which the state changes without a message.
-    pub fn next(&self, now: Moment) -> Option<Moment> {
+    pub fn next_change(&self, now: Moment) -> Option<Moment> {
         let reads_again = self.is_flooded(now).then_some(self.window.0);
         reads_again.into_iter().chain(self.fenced_until.filter(|until| now < *until)).min()
     }
@@ -108,7 +108,7 @@ impl RemotePort {
     /// requests are refused.
     pub fn receive(&mut self, now: Moment) -> Option<ReceivedRequest> {
         self.window =
-            if now < self.window.0 { (self.window.0, self.window.1 + 1) } else { (now + WINDOW, 1) };
+            if now < self.window.0 { (self.window.0, self.window.1 + 1) } else { (now + RATE_WINDOW, 1) };
         let (socket, terms) = self.open.as_ref()?;
         let mut packet = [0; PACKET + 1];
         let (size, sender) = socket.recv_from(&mut packet).ok()?;
@@ -152,10 +152,11 @@ impl RemotePort {
                 |absence| self.absent.filter(|(before, _)| *before == absence).unwrap_or((absence, now));
             self.absent = stopped(terms.daemon).map(DaemonAbsence::Stopped).map(same);
         }
-        let (Some((absence, since)), Some(patience)) = (self.absent, terms.patience) else {
+        let (Some((absence, since)), Some(time_limit)) = (self.absent, terms.time_limit) else {
             return Some(FencerVerdict::DaemonPresent);
         };
-        let due = since + patience + if absence == DaemonAbsence::Ended { RESTART } else { Duration::ZERO };
+        let due =
+            since + time_limit + if absence == DaemonAbsence::Ended { RESTART_GRACE } else { Duration::ZERO };
         Some(if now < due {
             FencerVerdict::DaemonAwaited(now.until(due))
         } else {

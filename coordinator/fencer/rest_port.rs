@@ -10,7 +10,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 
 /// How long the port stays open without a daemon. HAProxy's checks wait for 2 s
 /// (`packaging/haproxy.cfg`).
-const PATIENCE: Duration = Duration::from_secs(3);
+const KEEP_OPEN_TIME: Duration = Duration::from_secs(3);
 
 /// The listening socket of the daemon.
 #[derive(Default)]
@@ -26,21 +26,21 @@ impl RestPort {
     }
 
     /// Notes if a daemon is connected. Closes the port if there was none for too long.
-    pub fn watch(&mut self, has_daemon: bool, now: Moment) {
+    pub fn note_daemon(&mut self, has_daemon: bool, now: Moment) {
         if has_daemon || self.socket.is_none() {
             self.closes = None;
-        } else if now >= *self.closes.get_or_insert(now + PATIENCE) {
+        } else if now >= *self.closes.get_or_insert(now + KEEP_OPEN_TIME) {
             *self = Self::default();
         }
     }
 
     /// When the port closes, if no daemon connects.
-    pub const fn closes(&self) -> Option<Moment> {
+    pub const fn closing_time(&self) -> Option<Moment> {
         self.closes
     }
 
     /// Gives the socket to the next daemon.
-    pub fn give(&mut self, daemon: &OwnedFd) {
+    pub fn hand_over(&mut self, daemon: &OwnedFd) {
         let socket = std::mem::take(self).socket;
         let sockets: Vec<_> = socket.iter().map(|socket| socket.as_fd()).collect();
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

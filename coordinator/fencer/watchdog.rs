@@ -16,24 +16,24 @@ use fencing::protocol::{WatchdogSettings, WatchdogState};
 
 /// How long before the watchdog fires the instance is killed, so that the host need not be reset.
 /// The value depends on the timeout.
-const LEAD: [Duration; 2] = [Duration::from_millis(150), Duration::from_millis(300)];
+const KILL_MARGIN: [Duration; 2] = [Duration::from_millis(150), Duration::from_millis(300)];
 /// How long before its latest time a ping is sent.
-const EARLY: Duration = Duration::from_millis(20);
+const PING_MARGIN: Duration = Duration::from_millis(20);
 /// Delay before a device is opened again.
-const AGAIN: Duration = Duration::from_secs(2);
+const REOPEN_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the watchdog.
 #[derive(Default)]
 pub struct Watchdog {
-    wish: Option<WatchdogSettings>,
+    settings: Option<WatchdogSettings>,
     open: Option<OpenWatchdog>,
-    watch: WatchdogState,
+    state: WatchdogState,
     tried: Option<Moment>,
 }
 
 struct OpenWatchdog {
     device: File,
-    wish: WatchdogSettings,
+    settings: WatchdogSettings,
     timeout: Duration,
     pinged: Moment,
     /// The lease deadline at the last ping.
@@ -42,20 +42,21 @@ struct OpenWatchdog {
 
 impl Watchdog {
     /// Sets the wanted device and timeout. `None` closes the watchdog.
-    pub fn wish(&mut self, wish: Option<WatchdogSettings>) {
-        if self.wish != wish {
-            (self.wish, self.tried) = (wish, None);
+    pub fn configure(&mut self, wish: Option<WatchdogSettings>) {
+        if self.settings != wish {
+            (self.settings, self.tried) = (wish, None);
         }
-        let moved =
-            |open: &OpenWatchdog| self.wish.as_ref().is_none_or(|wish| wish.device != open.wish.device);
+        let moved = |open: &OpenWatchdog| {
+            self.settings.as_ref().is_none_or(|wish| wish.device != open.settings.device)
+        };
         if self.open.as_ref().is_some_and(moved) {
             self.close();
         }
     }
 
     /// The state for the daemon.
-    pub fn watch(&self) -> WatchdogState {
-        self.watch
+    pub fn state(&self) -> WatchdogState {
+        self.state
     }
 
     /// Returns true if the device is open and needs pings.
@@ -65,18 +66,18 @@ impl Watchdog {
 
     /// Maintains the watchdog for this deadline: opens the device, sets its timeout, and pings it
     /// if it then fires before the deadline.
-    pub fn keep(&mut self, deadline: Deadline, now: Now) {
-        let Some(wish) = &self.wish else { return };
+    pub fn maintain(&mut self, deadline: Deadline, now: Now) {
+        let Some(wish) = &self.settings else { return };
         let wanted = Duration::from_secs(wish.timeout.into());
         match &mut self.open {
             None => {
-                let waits = self.tried.is_some_and(|tried| now.boot.since(tried) < AGAIN);
+                let waits = self.tried.is_some_and(|tried| now.boot.since(tried) < REOPEN_DELAY);
                 // Opening the device and setting its timeout both count as pings.
-                if waits || !fits(wanted, deadline, now) {
+                if waits || !would_fire_in_time(wanted, deadline, now) {
                     return;
                 }
                 self.tried = Some(now.boot);
-                self.watch = match open(wish.clone(), now) {
+                self.state = match open(wish.clone(), now) {
                     Ok(open) => {
                         let seconds = open.timeout.as_secs();
                         self.open = Some(open);
@@ -85,19 +86,21 @@ impl Watchdog {
                     Err(watch) => watch,
                 };
             }
-            Some(open) if open.wish.timeout != wish.timeout && fits(wanted, deadline, now) => {
+            Some(open)
+                if open.settings.timeout != wish.timeout && would_fire_in_time(wanted, deadline, now) =>
+            {
                 match open.set(wish.clone(), now) {
-                    Ok(()) => self.watch = WatchdogState::Active(open.timeout.as_secs()),
+                    Ok(()) => self.state = WatchdogState::Active(open.timeout.as_secs()),
                     Err(watch) => {
                         // With the old timeout it would get no more pings, and the instance would
                         // be killed before it fires.
                         self.close();
-                        (self.watch, self.tried) = (watch, Some(now.boot));
+                        (self.state, self.tried) = (watch, Some(now.boot));
                     }
                 }
             }
-            Some(open) if open.is_due(deadline, now) && fits(open.timeout, deadline, now) => {
-                self.watch = match open.ping(deadline, now) {
+            Some(open) if open.is_due(deadline, now) && would_fire_in_time(open.timeout, deadline, now) => {
+                self.state = match open.ping(deadline, now) {
                     Ok(()) => WatchdogState::Active(open.timeout.as_secs()),
                     Err(error) => failed(&error),
                 };
@@ -112,44 +115,44 @@ impl Watchdog {
             // If this fails, the watchdog will fire, and nothing can stop it.
             let _ = open.device.write_all(b"V");
         }
-        (self.watch, self.tried) = (WatchdogState::Off, None);
+        (self.state, self.tried) = (WatchdogState::Off, None);
     }
 
     /// Returns true if the watchdog will fire soon.
     pub fn is_about_to_fire(&self, now: Moment) -> bool {
-        self.open.as_ref().is_some_and(|open| now >= open.kills())
+        self.open.as_ref().is_some_and(|open| now >= open.kill_time())
     }
 
     /// The latest time for the next check.
-    pub fn next(&self, deadline: Option<Deadline>, now: Now) -> Option<Moment> {
-        let (deadline, wish) = (deadline?, self.wish.as_ref()?);
+    pub fn next_check(&self, deadline: Option<Deadline>, now: Now) -> Option<Moment> {
+        let (deadline, wish) = (deadline?, self.settings.as_ref()?);
         let Some(open) = &self.open else {
-            let again = self.tried? + AGAIN;
-            return fits(Duration::from_secs(wish.timeout.into()), deadline, now)
+            let again = self.tried? + REOPEN_DELAY;
+            return would_fire_in_time(Duration::from_secs(wish.timeout.into()), deadline, now)
                 .then_some(again.max(now.boot));
         };
-        let kill = open.kills();
-        Some(open.due(deadline).filter(|due| *due > now.boot).map_or(kill, |due| due.min(kill)))
+        let kill = open.kill_time();
+        Some(open.next_ping(deadline).filter(|due| *due > now.boot).map_or(kill, |due| due.min(kill)))
     }
 }
 
 impl OpenWatchdog {
     /// When the instance is killed if no ping is possible: shortly before the watchdog resets the
     /// host.
-    fn kills(&self) -> Moment {
-        self.pinged + self.timeout.saturating_sub(lead(self.timeout))
+    fn kill_time(&self) -> Moment {
+        self.pinged + self.timeout.saturating_sub(kill_margin(self.timeout))
     }
 
     /// When the next ping is due: after half of the timeout, and once more at the latest time that
     /// the deadline allows.
-    fn due(&self, deadline: Deadline) -> Option<Moment> {
-        let last = Moment(deadline.boot.0.saturating_sub(nanos(self.timeout + EARLY)));
+    fn next_ping(&self, deadline: Deadline) -> Option<Moment> {
+        let last = Moment(deadline.boot.0.saturating_sub(nanos(self.timeout + PING_MARGIN)));
         Some(last.min(self.pinged + self.timeout / 2)).filter(|due| *due > self.pinged)
     }
 
     /// Returns true if a ping is due: for each new deadline, and at the calculated time.
     fn is_due(&self, deadline: Deadline, now: Now) -> bool {
-        self.served != deadline.boot || self.due(deadline).is_some_and(|due| now.boot >= due)
+        self.served != deadline.boot || self.next_ping(deadline).is_some_and(|due| now.boot >= due)
     }
 
     fn ping(&mut self, deadline: Deadline, now: Now) -> io::Result<()> {
@@ -166,10 +169,10 @@ impl OpenWatchdog {
         } else {
             wdioc::set_timeout(self.device.as_fd(), wish.timeout)
         };
-        self.wish = wish;
+        self.settings = wish;
         let seconds = timeout.map_err(|error| failed(&error))?;
         (self.timeout, self.pinged) = (Duration::from_secs(seconds), now.boot);
-        if seconds > self.wish.limit.into() { Err(WatchdogState::TooLong(seconds)) } else { Ok(()) }
+        if seconds > self.settings.limit.into() { Err(WatchdogState::TooLong(seconds)) } else { Ok(()) }
     }
 }
 
@@ -179,7 +182,7 @@ fn open(wish: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState>
     let device = device.map_err(|error| failed(&error))?;
     let mut open = OpenWatchdog {
         device,
-        wish: wish.clone(),
+        settings: wish.clone(),
         timeout: Duration::ZERO,
         pinged: now.boot,
         served: Moment::default(),
@@ -194,12 +197,12 @@ fn open(wish: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState>
 }
 
 /// Returns true if a ping now would make the watchdog fire before the deadline, on both clocks.
-fn fits(timeout: Duration, deadline: Deadline, now: Now) -> bool {
+fn would_fire_in_time(timeout: Duration, deadline: Deadline, now: Now) -> bool {
     now.boot + timeout <= deadline.boot && now.raw.saturating_add(nanos(timeout)) <= deadline.raw
 }
 
-fn lead(timeout: Duration) -> Duration {
-    let [least, most] = LEAD;
+fn kill_margin(timeout: Duration) -> Duration {
+    let [least, most] = KILL_MARGIN;
     (timeout / 20).clamp(least, most)
 }
 
@@ -217,7 +220,7 @@ mod tests {
 
     #[test]
     fn the_instance_has_more_time_to_end_where_the_timeout_is_long() {
-        let millis = |seconds| lead(Duration::from_secs(seconds)).as_millis();
+        let millis = |seconds| kill_margin(Duration::from_secs(seconds)).as_millis();
         assert_eq!([1, 5, 25].map(millis), [150, 250, 300]);
     }
 }

@@ -18,7 +18,7 @@ const PREFIX: &str = "postgres-";
 /// If this is not permitted: the service manager must delegate the group (systemd: `Delegate=yes`).
 pub fn move_into_own_cgroup(postmaster: u32) -> io::Result<()> {
     let here = dir_of("self")?;
-    sweep(&here);
+    remove_unused(&here);
     let group = here.join(format!("{PREFIX}{postmaster}"));
     fs::create_dir(&group)?;
     fs::write(group.join("cgroup.procs"), postmaster.to_string()).inspect_err(|_| remove(&group))
@@ -45,7 +45,7 @@ impl Cgroup {
 }
 
 /// Removes the groups of ended postmasters. The kernel refuses if a group still has processes.
-fn sweep(here: &Path) {
+fn remove_unused(here: &Path) {
     for entry in fs::read_dir(here).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let postmaster = name.to_str().and_then(|name| name.strip_prefix(PREFIX));

@@ -55,7 +55,7 @@ impl Deadline {
     }
 
     /// Returns true if either clock has reached the deadline.
-    pub fn passed(&self, now: Now) -> bool {
+    pub fn has_passed(&self, now: Now) -> bool {
         now.boot >= self.boot || now.raw >= self.raw
     }
 
@@ -68,7 +68,7 @@ impl Deadline {
     /// Returns the deadline after an update: a later one of the same epoch, or one of a later
     /// epoch. Other updates are ignored.
     #[must_use]
-    pub fn then(self, next: Deadline) -> Self {
+    pub fn updated(self, next: Deadline) -> Self {
         if next.epoch > self.epoch {
             return next;
         }
@@ -95,13 +95,13 @@ mod tests {
 
     #[test]
     fn only_a_later_deadline_or_a_later_epoch_counts() {
-        assert_eq!(at(5, 10).then(at(5, 11)), at(5, 11));
-        assert_eq!(at(5, 10).then(at(5, 9)), at(5, 10), "an older one");
-        assert_eq!(at(5, 10).then(at(4, 99)), at(5, 10), "an older epoch");
-        assert_eq!(at(5, 10).then(at(6, 8)), at(6, 8), "a later epoch, with a shorter ttl");
-        assert_eq!(at(5, 10).then(at(0, 99)), at(5, 10), "without a lease nothing is extended");
-        assert_eq!(at(0, 10).then(at(0, 99)), at(0, 10));
-        assert_eq!(at(0, 10).then(at(7, 99)), at(7, 99), "a lease was taken");
+        assert_eq!(at(5, 10).updated(at(5, 11)), at(5, 11));
+        assert_eq!(at(5, 10).updated(at(5, 9)), at(5, 10), "an older one");
+        assert_eq!(at(5, 10).updated(at(4, 99)), at(5, 10), "an older epoch");
+        assert_eq!(at(5, 10).updated(at(6, 8)), at(6, 8), "a later epoch, with a shorter ttl");
+        assert_eq!(at(5, 10).updated(at(0, 99)), at(5, 10), "without a lease nothing is extended");
+        assert_eq!(at(0, 10).updated(at(0, 99)), at(0, 10));
+        assert_eq!(at(0, 10).updated(at(7, 99)), at(7, 99), "a lease was taken");
     }
 
     #[test]
@@ -114,9 +114,12 @@ mod tests {
     fn either_clock_triggers_the_deadline() {
         let deadline = at(1, 10);
         let now = |boot, raw| Now { boot: Moment(boot * SECOND), raw: raw * SECOND };
-        assert!(!deadline.passed(now(9, 9)));
-        assert!(deadline.passed(now(10, 0)), "the host was suspended, which the second clock does not count");
-        assert!(deadline.passed(now(9, 10)), "the first clock was slewed");
+        assert!(!deadline.has_passed(now(9, 9)));
+        assert!(
+            deadline.has_passed(now(10, 0)),
+            "the host was suspended, which the second clock does not count"
+        );
+        assert!(deadline.has_passed(now(9, 10)), "the first clock was slewed");
     }
 
     /// The second clock may end the deadline earlier, by at most a ninth of the answer time, but

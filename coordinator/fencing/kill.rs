@@ -81,7 +81,7 @@ pub fn kill(home: &DataDirIdentity, limit: Duration) -> Result<Killed, ProcessEr
             for (pid, done) in done {
                 if let Some(pidfd) = done? {
                     killed.processes += 1;
-                    if !ends(&pidfd, end)? {
+                    if !wait_for_end(&pidfd, end)? {
                         return Err(ProcessError::Alive { pids: vec![pid] });
                     }
                 }
@@ -118,7 +118,7 @@ fn kill_one(scan: &ProcessScan, pid: u32) -> Result<Option<OwnedFd>, ProcessErro
 
 /// Waits until a process has ended, at most until `end`. Returns false if it still runs. A zombie
 /// has ended.
-fn ends(pidfd: &OwnedFd, end: Moment) -> Result<bool, ProcessError> {
+fn wait_for_end(pidfd: &OwnedFd, end: Moment) -> Result<bool, ProcessError> {
     loop {
         let left = Moment::now().until(end);
         let left = Timespec {

@@ -114,13 +114,13 @@ impl ProcessScan {
         servers.retain(|pid| all.contains_key(pid));
         scripts.retain(|pid| all.contains_key(pid));
         let mut scan = Self { seen, all, members: &servers | &scripts, servers };
-        scan.add_families(led_before);
+        scan.add_descendants(led_before);
         Ok(scan)
     }
 
     /// Adds descendants, and processes in the sessions of members and killed processes. An archive
     /// command without a parent is found only by its session.
-    fn add_families(&mut self, led_before: &BTreeSet<u32>) {
+    fn add_descendants(&mut self, led_before: &BTreeSet<u32>) {
         loop {
             let before = self.members.len();
             for (pid, stat) in &self.all {
@@ -195,7 +195,7 @@ impl DataDirIdentity {
     fn work_of(&self, pid: u32, by: DirectoryMatch) -> ProcessKind {
         let link = |name: &str| fs::read_link(format!("/proc/{pid}/{name}"));
         let runs_server = |exe: PathBuf| {
-            let name = undeleted(&exe).file_name().unwrap_or_default().as_bytes();
+            let name = without_deleted_suffix(&exe).file_name().unwrap_or_default().as_bytes();
             name == self.server || name == POSTGRES
         };
         let is_other = link("exe").is_ok_and(|exe| !runs_server(exe));
@@ -205,7 +205,7 @@ impl DataDirIdentity {
         if !fs::metadata(format!("/proc/{pid}")).is_ok_and(|meta| meta.uid() == self.uid) {
             return ProcessKind::Other;
         }
-        let named = link("cwd").is_ok_and(|cwd| undeleted(&cwd) == self.path);
+        let named = link("cwd").is_ok_and(|cwd| without_deleted_suffix(&cwd) == self.path);
         let same = || {
             let now = fs::metadata(format!("/proc/{pid}/cwd")).ok().map(|meta| (meta.dev(), meta.ino()));
             by == DirectoryMatch::Identity && now.is_some() && now == self.identity
@@ -248,7 +248,7 @@ fn becomes_server(pid: u32) -> bool {
 }
 
 /// Removes the suffix that marks a deleted file in `/proc`.
-fn undeleted(path: &Path) -> &Path {
+fn without_deleted_suffix(path: &Path) -> &Path {
     let bytes = path.as_os_str().as_bytes();
     Path::new(OsStr::from_bytes(bytes.strip_suffix(b" (deleted)").unwrap_or(bytes)))
 }

@@ -87,7 +87,7 @@ pub struct RemoteTerms {
     pub daemon: u32,
     /// How long the daemon may be stopped before a standby can have Postgres killed. `None`: until
     /// the deadline.
-    pub patience: Option<Duration>,
+    pub time_limit: Option<Duration>,
 }
 
 /// What the fencer has answered to standbys.
@@ -261,10 +261,10 @@ impl FencerCommand {
             Self::RestPort => message(b'P', &[]),
             Self::Remote(None) => message(b'N', &[]),
             Self::Remote(Some(terms)) => {
-                let patience =
-                    terms.patience.map_or(0, |span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
+                let time_limit =
+                    terms.time_limit.map_or(0, |span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
                 let numbers =
-                    [epoch(terms.epoch), terms.revision.0.cast_unsigned(), terms.daemon.into(), patience];
+                    [epoch(terms.epoch), terms.revision.0.cast_unsigned(), terms.daemon.into(), time_limit];
                 [&message(b'N', &numbers), terms.key.0.as_slice(), terms.address.to_string().as_bytes()]
                     .concat()
             }
@@ -418,10 +418,10 @@ fn take(rest: &mut &[u8]) -> Option<u64> {
 fn take_terms(mut rest: &[u8]) -> Option<RemoteTerms> {
     let (epoch, revision) = (Epoch(take(&mut rest)?.cast_signed()), Revision(take(&mut rest)?.cast_signed()));
     let daemon = take(&mut rest)?.try_into().ok()?;
-    let patience = Some(Duration::from_nanos(take(&mut rest)?)).filter(|span| !span.is_zero());
+    let time_limit = Some(Duration::from_nanos(take(&mut rest)?)).filter(|span| !span.is_zero());
     let (key, address) = rest.split_first_chunk()?;
     let address = std::str::from_utf8(address).ok()?.parse().ok()?;
-    Some(RemoteTerms { address, key: FencerKey(*key), epoch, revision, daemon, patience })
+    Some(RemoteTerms { address, key: FencerKey(*key), epoch, revision, daemon, time_limit })
 }
 
 fn take_sender(rest: &mut &[u8]) -> Option<IpAddr> {
@@ -461,7 +461,7 @@ mod tests {
                 epoch: Epoch(4),
                 revision: Revision(6),
                 daemon: 77,
-                patience: Some(Duration::from_millis(300)),
+                time_limit: Some(Duration::from_millis(300)),
             })),
             FencerCommand::Watch(None),
             FencerCommand::Watch(Some(WatchdogSettings {

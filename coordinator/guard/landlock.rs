@@ -47,7 +47,7 @@ pub struct Ruleset(OwnedFd);
 /// # Errors
 /// If there is no Landlock, or it cannot forbid truncation.
 #[allow(unsafe_code, reason = "no library here offers Landlock")]
-pub fn usable() -> anyhow::Result<i64> {
+pub fn kernel_version() -> anyhow::Result<i64> {
     // SAFETY: with this flag the kernel reads no structure, and expects a null pointer with size 0.
     let version = unsafe {
         libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<RulesetAttr>(), 0_usize, VERSION)

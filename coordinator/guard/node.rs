@@ -70,7 +70,7 @@ impl GuardedNode {
     }
 
     /// All protected paths of the node, including the current targets of links.
-    pub fn kept(&self) -> Vec<ProtectedPath> {
+    pub fn protected_paths(&self) -> Vec<ProtectedPath> {
         let reinit = format!("matriarchctl reinit {} {}", self.scope, self.name);
         let mut kept = Vec::new();
         let mut keep = |path: &Path, what: &'static str, instead: &str| {

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 /// The possible meanings of a path: as written, and with all links resolved except the last.
-pub fn meanings(given: &Path) -> Vec<PathBuf> {
+pub fn interpretations(given: &Path) -> Vec<PathBuf> {
     let Ok(absolute) = std::path::absolute(given) else { return Vec::new() };
     let mut found = vec![lexical(&absolute)];
     let bytes = given.as_os_str().as_bytes();
@@ -36,7 +36,7 @@ fn lexical(path: &Path) -> PathBuf {
 }
 
 /// Returns true if `path` is `kept`, contains it, or is inside it.
-pub fn touches(path: &Path, kept: &Path) -> bool {
+pub fn overlaps(path: &Path, kept: &Path) -> bool {
     is_in(path, kept) || kept.starts_with(path) || is_link_to_way(path, kept)
 }
 

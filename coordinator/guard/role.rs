@@ -15,7 +15,7 @@ use crate::node::{self, GuardedNode};
 use crate::paths::InstallRoot;
 
 /// Timeout for all daemons together.
-const PATIENCE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum size of an answer.
 const LARGEST: usize = 16 << 10;
 
@@ -51,7 +51,7 @@ impl ReportedRole {
 /// The roles of all guarded nodes.
 pub fn roles(place: &InstallRoot) -> Vec<(GuardedNode, ReportedRole)> {
     let (nodes, broken) = node::all(place);
-    let until = Moment::now() + PATIENCE;
+    let until = Moment::now() + TIMEOUT;
     let mut found: Vec<(GuardedNode, ReportedRole)> = nodes
         .into_iter()
         .map(|node| {
@@ -117,7 +117,7 @@ struct TimedStream {
 }
 
 impl TimedStream {
-    fn left(&self) -> io::Result<Option<Duration>> {
+    fn time_left(&self) -> io::Result<Option<Duration>> {
         let left = self.until.since(Moment::now());
         if left.is_zero() { Err(ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
     }
@@ -125,14 +125,14 @@ impl TimedStream {
 
 impl Read for TimedStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.left()?)?;
+        self.stream.set_read_timeout(self.time_left()?)?;
         self.stream.read(buffer)
     }
 }
 
 impl Write for TimedStream {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.left()?)?;
+        self.stream.set_write_timeout(self.time_left()?)?;
         self.stream.write(buffer)
     }
 
@@ -147,13 +147,13 @@ fn ask(node: &GuardedNode, until: Moment) -> Option<ReportedRole> {
     let left = Some(until.since(Moment::now())).filter(|left| !left.is_zero())?;
     let stream = TimedStream { stream: TcpStream::connect_timeout(&address, left).ok()?, until };
     if !node.https {
-        return understood(&exchange(stream)?, node);
+        return parse_answer(&exchange(stream)?, node);
     }
     // The certificate is not checked: without TLS the prompt trusts this port of the host too.
     let files = ClientFiles { verify: VerifyServer::Nothing, ..ClientFiles::default() };
     let name = ServerName::try_from("localhost").ok()?;
     let session = ClientConnection::new(Arc::new(tls::client(&files).ok()?), name).ok()?;
-    understood(&exchange(StreamOwned::new(session, stream))?, node)
+    parse_answer(&exchange(StreamOwned::new(session, stream))?, node)
 }
 
 fn exchange(mut stream: impl Read + Write) -> Option<Vec<u8>> {
@@ -177,7 +177,7 @@ fn exchange(mut stream: impl Read + Write) -> Option<Vec<u8>> {
     }
 }
 
-fn understood(answer: &[u8], node: &GuardedNode) -> Option<ReportedRole> {
+fn parse_answer(answer: &[u8], node: &GuardedNode) -> Option<ReportedRole> {
     let text = std::str::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
     if head.split(' ').nth(1) != Some("200") {

@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, bail};
 use rustix::fs::{Mode, OFlags, open};
 
-use crate::landlock::{FILE, FOLDER, Ruleset, usable};
+use crate::landlock::{FILE, FOLDER, Ruleset, kernel_version};
 use crate::node::GuardedNode;
 
 /// In this directory, each file is checked, because writing to a block device would bypass the file
@@ -27,9 +27,9 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     let Some((config, command)) = arguments.split_first() else {
         bail!("matriarch shell needs the node's configuration: matriarch shell CONFIG [COMMAND...]");
     };
-    usable().context("matriarch shell does not start")?;
+    kernel_version().context("matriarch shell does not start")?;
     let node = GuardedNode::of(Path::new(config))?;
-    let kept = kept(&node)?;
+    let kept = protected_paths(&node)?;
     let rules = Ruleset::new().context("make a Landlock ruleset")?;
     grant(&rules, Path::new("/"), &kept).context("matriarch shell does not start")?;
     rules.enforce().context("matriarch shell does not start: Landlock")?;
@@ -59,9 +59,9 @@ fn login(node: &GuardedNode) -> Command {
 }
 
 /// The real paths to protect. If a path does not exist yet, it is built from its directory.
-fn kept(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
+fn protected_paths(node: &GuardedNode) -> anyhow::Result<Vec<PathBuf>> {
     let mut real = Vec::new();
-    for kept in node.kept() {
+    for kept in node.protected_paths() {
         match kept.path.canonicalize() {
             Ok(path) => real.push(path),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use crate::node::{self, ProtectedPath};
-use crate::path_match::{is_in, meanings, touches};
+use crate::path_match::{interpretations, is_in, overlaps};
 use crate::paths::InstallRoot;
 
 /// Exit status of `rm` and `mv` on errors.
@@ -35,7 +35,7 @@ pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
             file.display()
         );
     }
-    let kept: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::kept).collect();
+    let kept: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::protected_paths).collect();
     let strict = std::env::var_os("POSIXLY_CORRECT").is_some();
     let wish = read(given, tool == "mv", strict);
     let refusal = if tool == "mv" { moved(&wish, &kept) } else { removed(&wish.operands, &kept) };
@@ -61,8 +61,8 @@ pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
 
 fn removed<'a>(operands: &[OsString], kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
     for operand in operands {
-        let means = meanings(Path::new(operand));
-        let hit = kept.iter().find(|kept| means.iter().any(|path| touches(path, &kept.path)));
+        let means = interpretations(Path::new(operand));
+        let hit = kept.iter().find(|kept| means.iter().any(|path| overlaps(path, &kept.path)));
         if let Some(kept) = hit {
             return Some((PathBuf::from(operand), kept));
         }
@@ -81,7 +81,7 @@ fn moved<'a>(wish: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a
     }
     let target = Path::new(target);
     let real = target.canonicalize().ok();
-    let means = || meanings(target).into_iter().chain(real.clone());
+    let means = || interpretations(target).into_iter().chain(real.clone());
     if let Some(kept) = kept.iter().find(|kept| means().any(|path| is_in(&path, &kept.path))) {
         return Some((target.to_owned(), kept));
     }

@@ -31,7 +31,7 @@ pub fn show(place: &InstallRoot) -> ExitCode {
     if first.as_deref() != Some(place.bin().as_path()) {
         println!("{:<8} {:<13} this shell's PATH does not begin with {}", "", "", place.bin().display());
     }
-    match landlock::usable() {
+    match landlock::kernel_version() {
         Ok(version) => {
             let say = format!(
                 "Landlock {version}, inside `matriarch shell` only; not what others do for it: systemd-run, cron, SQL"
@@ -47,7 +47,7 @@ pub fn show(place: &InstallRoot) -> ExitCode {
             ReportedRole::Unknown => "UNKNOWN (no usable answer from its daemon)",
         };
         println!("\n{} of {} at {}: {word}", node.name, node.scope, node.rest);
-        for kept in node.kept() {
+        for kept in node.protected_paths() {
             println!("  {:<18} {}", kept.what, kept.path.display());
         }
     }

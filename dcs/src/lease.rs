@@ -49,14 +49,14 @@ impl StoreSession {
     /// Timeout of one renewal attempt, and the pause before the next one after a failure: ttl/10,
     /// at least 0.2 s.
     #[must_use]
-    pub fn pace(&self) -> Duration {
+    pub fn retry_interval(&self) -> Duration {
         (self.0.ttl / 10).max(Duration::from_millis(200))
     }
 
-    /// Pause after a renewal that succeeded at the first attempt: twice [`StoreSession::pace`].
+    /// Pause after a renewal that succeeded at the first attempt: twice [`StoreSession::retry_interval`].
     #[must_use]
-    pub fn calm(&self) -> Duration {
-        self.pace() * 2
+    pub fn renewal_interval(&self) -> Duration {
+        self.retry_interval() * 2
     }
 }
 
@@ -162,30 +162,30 @@ impl Dcs {
     /// Never [`StoreError::Unknown`]: if the answer is lost, the new lease expires unused.
     pub async fn open_session(&self, ttl: Duration) -> Result<StoreSession, StoreError> {
         let sent = Moment::now();
-        let grant = self.backend().open_lease(ttl, self.patience()).await?;
-        self.touch(sent);
+        let grant = self.backend().open_lease(ttl, self.timeouts()).await?;
+        self.note_answer(sent);
         let renewed = AtomicU64::new(sent.0);
         Ok(StoreSession(Arc::new(SessionLease { id: grant.lease, ttl: grant.ttl.min(ttl), renewed })))
     }
 
-    /// Renews a session: one attempt of at most [`StoreSession::pace`]. Returns the moment before it was
+    /// Renews a session: one attempt of at most [`StoreSession::retry_interval`]. Returns the moment before it was
     /// sent.
     ///
     /// # Errors
     /// [`StoreError::LeaseGone`] if the lease has expired. Any other error leaves the lease
     /// unchanged.
     pub async fn renew_session(&self, session: &StoreSession) -> Result<Moment, StoreError> {
-        self.renew_within(session, Timeouts::once(session.pace())).await
+        self.renew_within(session, Timeouts::once(session.retry_interval())).await
     }
 
     pub(crate) async fn renew_within(
         &self,
         session: &StoreSession,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<Moment, StoreError> {
         let sent = Moment::now();
-        self.backend().keep_lease(session.lease(), patience).await?;
-        self.touch(sent);
+        self.backend().keep_lease(session.lease(), time_limit).await?;
+        self.note_answer(sent);
         session.0.renewed.fetch_max(sent.0, Ordering::AcqRel);
         Ok(sent)
     }
@@ -195,7 +195,7 @@ impl Dcs {
     /// # Errors
     /// Any error: the lease then expires after its ttl.
     pub async fn close_session(&self, session: StoreSession) -> Result<(), StoreError> {
-        self.backend().close_lease(session.lease(), self.patience()).await
+        self.backend().close_lease(session.lease(), self.timeouts()).await
     }
 
     /// Takes over a leader key with our name that an earlier session or daemon process left (P006).
@@ -206,7 +206,7 @@ impl Dcs {
     /// [`StoreError::LeaseGone`] if the session expired: open a new one.
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn adopt(&self, me: &NodeName, session: &StoreSession) -> Result<AdoptResult, StoreError> {
-        let sent = self.renew_within(session, self.patience()).await?;
+        let sent = self.renew_within(session, self.timeouts()).await?;
         let key = self.path(&RecordKey::Leader);
         let mut found = self.commit(&Txn { read: Some(key.clone()), ..Txn::default() }).await?.record;
         loop {
@@ -235,20 +235,20 @@ impl Dcs {
     /// # Errors
     /// [`RenewError::Lost`] if it is not.
     pub async fn prove(&self, leadership: &Leadership) -> Result<LeaseProof, RenewError> {
-        self.prove_within(leadership, self.patience()).await
+        self.prove_within(leadership, self.timeouts()).await
     }
 
     async fn prove_within(
         &self,
         leadership: &Leadership,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<LeaseProof, RenewError> {
         let sent = Moment::now();
         let key = self.path(&RecordKey::Leader);
         // The read makes the transaction linearizable. Without it, an etcd member answers from its
         // own, possibly old, state.
         let txn = Txn { when: leadership.conditions(&key), then: Vec::new(), read: Some(key) };
-        let answer = self.commit_within(&txn, patience).await?;
+        let answer = self.commit_within(&txn, time_limit).await?;
         if answer.held {
             return Ok(LeaseProof { sent });
         }
@@ -256,7 +256,7 @@ impl Dcs {
     }
 
     /// Renews the session and proves that we hold the leader key, in parallel. Each is one attempt
-    /// of [`StoreSession::pace`]. Returns the moment before both were sent: authority counts from it.
+    /// of [`StoreSession::retry_interval`]. Returns the moment before both were sent: authority counts from it.
     ///
     /// # Errors
     /// [`RenewError::Lost`] and [`RenewError::LeaseGone`] end authority now. After
@@ -264,9 +264,9 @@ impl Dcs {
     pub async fn renew(&self, session: &StoreSession, leadership: &Leadership) -> Result<Moment, RenewError> {
         // Boxed, because the two futures are large.
         let renewal = Box::pin(self.renew_session(session));
-        let proof = Box::pin(self.prove_within(leadership, Timeouts::once(session.pace())));
+        let proof = Box::pin(self.prove_within(leadership, Timeouts::once(session.retry_interval())));
         let (renewal, proof) = tokio::join!(biased; renewal, proof);
-        both(renewal, proof)
+        combine(renewal, proof)
     }
 
     /// Deletes the leader key. Guard: it has our name and epoch (P007). Returns `false` if it was
@@ -326,7 +326,7 @@ impl Dcs {
 }
 
 /// Combines the answers to a renewal and to its proof.
-fn both(
+fn combine(
     renewal: Result<Moment, StoreError>,
     proof: Result<LeaseProof, RenewError>,
 ) -> Result<Moment, RenewError> {
@@ -371,7 +371,7 @@ mod tests {
         let ttl = Duration::from_secs(ttl);
         let session = StoreSession(Arc::new(SessionLease { id: 1, ttl, renewed: AtomicU64::new(0) }));
         let soft = crate::authority(ttl, Moment(0), ETCD_CLOCK).soft;
-        let end = |number: u32| Moment(0) + session.calm() + session.pace() * number;
+        let end = |number: u32| Moment(0) + session.renewal_interval() + session.retry_interval() * number;
         (1..).take_while(|number| end(*number) <= soft).count()
     }
 
@@ -383,8 +383,8 @@ mod tests {
     #[test]
     fn a_lease_is_gone_only_without_its_key() {
         let (proof, lost) = (LeaseProof { sent: Moment(5) }, RenewError::Lost { holder: None });
-        assert!(matches!(both(Ok(Moment(7)), Ok(proof)), Ok(Moment(5))));
-        assert!(matches!(both(Err(StoreError::LeaseGone), Ok(proof)), Err(RenewError::Store(_))));
-        assert!(matches!(both(Err(StoreError::LeaseGone), Err(lost)), Err(RenewError::LeaseGone)));
+        assert!(matches!(combine(Ok(Moment(7)), Ok(proof)), Ok(Moment(5))));
+        assert!(matches!(combine(Err(StoreError::LeaseGone), Ok(proof)), Err(RenewError::Store(_))));
+        assert!(matches!(combine(Err(StoreError::LeaseGone), Err(lost)), Err(RenewError::LeaseGone)));
     }
 }

@@ -25,7 +25,7 @@ pub use lease::{AdoptResult, Leadership, LeaseProof, RenewError, StoreSession};
 pub use lease_time::{ETCD_CLOCK, WriteAuthority, authority};
 pub use log_limit::LogLimit;
 pub use lsn::{BadLsn, Lsn, SystemId, Timeline};
-pub use moment::{Moment, spoken};
+pub use moment::{Moment, format_duration};
 pub use records::{
     ClaimRecord, ClusterView, Epoch, Failover, FailsafeRecords, HistoryRow, Initialize, LastRestore, Leader,
     Member, MemberDataDir, MemberRestart, MemberWal, ProtectionRecords, Revision, StatusRecord, SyncState,

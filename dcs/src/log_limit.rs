@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::Moment;
 
 /// Time after which the same text is logged again.
-const AGAIN: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of different texts in this time.
 const MOST: usize = 8;
 
@@ -20,8 +20,8 @@ pub struct LogLimit {
 
 impl LogLimit {
     /// Returns the line to log now, if any.
-    pub fn news(&mut self, text: &str, now: Moment) -> Option<String> {
-        self.told.retain(|_, at| now.since(*at) < AGAIN);
+    pub fn line_to_log(&mut self, text: &str, now: Moment) -> Option<String> {
+        self.told.retain(|_, at| now.since(*at) < REPEAT_INTERVAL);
         if self.told.contains_key(text) || self.told.len() >= MOST {
             self.left_out += 1;
             return None;
@@ -47,16 +47,17 @@ mod tests {
     fn a_flood_is_a_few_lines_a_minute_with_a_count() {
         let mut said = LogLimit::default();
         let at = |millis| Moment::default() + Duration::from_millis(millis);
-        let same = (0..120_000).filter(|millis| said.news("refused", at(*millis)).is_some()).count();
+        let same = (0..120_000).filter(|millis| said.line_to_log("refused", at(*millis)).is_some()).count();
         assert_eq!(same, 2);
-        assert!(said.news("refused", at(120_000)).unwrap().contains("(59999 lines"));
+        assert!(said.line_to_log("refused", at(120_000)).unwrap().contains("(59999 lines"));
         // Many different texts, as connections from many addresses would cause.
         said.forget();
-        let many = (0..60_000).filter(|n| said.news(&n.to_string(), at(*n)).is_some()).count();
+        let many = (0..60_000).filter(|n| said.line_to_log(&n.to_string(), at(*n)).is_some()).count();
         assert_eq!(many, MOST);
         // Two texts in turn result in two log lines.
         said.forget();
-        let turns = (0..1000).filter(|n| said.news(["a", "b"][*n as usize % 2], at(*n)).is_some()).count();
+        let turns =
+            (0..1000).filter(|n| said.line_to_log(["a", "b"][*n as usize % 2], at(*n)).is_some()).count();
         assert_eq!(turns, 2);
     }
 }

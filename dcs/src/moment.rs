@@ -66,7 +66,7 @@ impl Moment {
 
 /// Formats a duration for messages: `5 s`, `1.5 s`, at least `0.1 s`.
 #[must_use]
-pub fn spoken(span: &Duration) -> String {
+pub fn format_duration(span: &Duration) -> String {
     let tenths = (span.as_millis() + 50) / 100;
     match (tenths / 10, tenths % 10) {
         (0, 0) => "0.1 s".to_owned(),
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn spans_are_rounded_for_people() {
-        let said = |micros| spoken(&Duration::from_micros(micros));
+        let said = |micros| format_duration(&Duration::from_micros(micros));
         assert_eq!([39_766, 1_480_000, 4_990_000].map(said), ["0.1 s", "1.5 s", "5 s"]);
     }
 

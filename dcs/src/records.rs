@@ -30,7 +30,7 @@ pub struct ClusterView {
     pub founder: Option<NodeName>,
     /// The dynamic configuration with its mod revision, which guarded writes need. It can contain
     /// passwords, so an empty object is serialized instead.
-    #[serde(serialize_with = "whether")]
+    #[serde(serialize_with = "serialize_presence")]
     pub config: Option<Versioned<Value>>,
     /// The holder of the leader key.
     pub leader: Option<Leader>,
@@ -114,7 +114,10 @@ pub struct FailsafeRecords {
 }
 
 /// Serializes an empty object instead of the configuration, or null if it is invalid.
-fn whether<S: serde::Serializer>(config: &Option<Versioned<Value>>, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_presence<S: serde::Serializer>(
+    config: &Option<Versioned<Value>>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
     let empty =
         |value: &Value| if value.is_object() { Value::Object(serde_json::Map::new()) } else { Value::Null };
     let hidden =

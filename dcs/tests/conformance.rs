@@ -284,28 +284,28 @@ async fn the_key_moves_to_a_new_session(fixture: StoreFixture) {
 async fn a_lost_answer_is_resolved(fixture: StoreFixture) {
     let ((dcs, faults), me) = (fixture.faulty().await, name("n1"));
     let session = dcs.open_session(TTL).await.unwrap();
-    faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     let leadership = won(&dcs, &me, &session).await;
     assert_eq!(faults.waiting(), 0);
     dcs.prove(&leadership).await.unwrap();
 
     // If the request itself is lost, the client sends it again.
-    faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     assert!(dcs.release(leadership).await.unwrap());
-    faults.plant(RequestKind::Write, RequestFault::LoseRequest);
+    faults.add_fault(RequestKind::Write, RequestFault::LoseRequest);
     let leadership = won(&dcs, &me, &session).await;
 
     // A node that did not win must not take the other node's key for its own.
     let (other, other_faults) = fixture.faulty().await;
     let other_session = other.open_session(TTL).await.unwrap();
-    other_faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    other_faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     let held = other.acquire(&name("n2"), &other_session, TimelineClaim::default()).await.unwrap();
     assert!(matches!(held, AcquireResult::HeldBy(holder) if holder == me));
     assert_eq!(other_faults.waiting(), 0);
     dcs.prove(&leadership).await.unwrap();
 
     // F24: the right to bootstrap is kept if the reply is lost. No other node can get it.
-    faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     assert!(dcs.claim_initialize(&me).await.unwrap());
     assert!(!other.claim_initialize(&name("n2")).await.unwrap());
     assert_eq!(faults.waiting(), 0);
@@ -322,7 +322,7 @@ async fn failures_of_a_renewal_are_told_apart(fixture: StoreFixture) {
         (RequestKind::Prove, RequestFault::LoseReply),
         (RequestKind::Prove, RequestFault::Full),
     ] {
-        faults.plant(on, fault);
+        faults.add_fault(on, fault);
         let failed = dcs.renew(&session, &leadership).await;
         assert!(matches!(failed, Err(RenewError::Store(_))), "{on:?} {fault:?}: {failed:?}");
         if on == RequestKind::Keep {
@@ -330,7 +330,7 @@ async fn failures_of_a_renewal_are_told_apart(fixture: StoreFixture) {
         }
     }
     // F85: the store is full, but the lease still renews.
-    faults.plant(RequestKind::Write, RequestFault::Full);
+    faults.add_fault(RequestKind::Write, RequestFault::Full);
     assert_eq!(dcs.write_status(&StatusRecord::default()).await, Err(StoreError::NoSpace));
     renew(&dcs, &session, &leadership).await;
     assert_eq!(faults.waiting(), 0);
@@ -550,7 +550,7 @@ async fn disturbed_watches_lose_nothing(fixture: StoreFixture) {
     for (round, fault) in
         [WatchFault::Cut, WatchFault::Gap, WatchFault::Repeat].into_iter().cycle().take(9).enumerate()
     {
-        faults.plant_watch(fault);
+        faults.add_watch_fault(fault);
         let lsn = Lsn(u64::try_from(round).unwrap() + 1);
         written(|| async {
             dcs.write_status(&StatusRecord { optime: Some(lsn), ..StatusRecord::default() }).await
@@ -569,8 +569,8 @@ async fn disturbed_watches_lose_nothing(fixture: StoreFixture) {
 /// Followers are told when the store is lost and when it is back.
 async fn loss_and_return_are_told(fixture: StoreFixture) {
     let (dcs, faults) = fixture.faulty().await;
-    faults.plant(RequestKind::Load, RequestFault::Unreachable);
-    faults.plant(RequestKind::Load, RequestFault::Unreachable);
+    faults.add_fault(RequestKind::Load, RequestFault::Unreachable);
+    faults.add_fault(RequestKind::Load, RequestFault::Unreachable);
     let mut follower = Follower::new(&dcs);
     let seen = follower.sees("the cluster at last", |seen| seen.view.is_some()).await;
     assert!(seen.reachable && faults.waiting() == 0);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::store_fixture::servers::{EtcdServer, one};
 use crate::store_fixture::{
-    BackendKind, Follower, PATIENCE, StoreFixture, name, raw, renew, view, won, written,
+    BackendKind, Follower, StoreFixture, TIMEOUT, name, raw, renew, view, won, written,
 };
 use config::{Endpoints, EtcdConfig, Secret, StoreConfig};
 use dcs::{ClusterKeys, Dcs, Lsn, Moment, RecordKey, RenewError, StatusRecord, StoreError};
@@ -39,8 +39,8 @@ fn settings(urls: &[&str], fixed: bool) -> EtcdConfig {
     }
 }
 
-async fn connect(config: EtcdConfig, patience: Duration) -> Dcs {
-    Dcs::connect(&StoreConfig::Etcd(config), ClusterKeys::new("service", "batman"), patience).await.unwrap()
+async fn connect(config: EtcdConfig, time_limit: Duration) -> Dcs {
+    Dcs::connect(&StoreConfig::Etcd(config), ClusterKeys::new("service", "batman"), time_limit).await.unwrap()
 }
 
 /// P039: the path of etcd's HTTP gateway depends on its version (`/v3alpha`, `/v3beta`, `/v3`). We
@@ -49,7 +49,7 @@ async fn connect(config: EtcdConfig, patience: Duration) -> Dcs {
 async fn no_path_depends_on_the_version() {
     let mut server = EtcdServer::new("http", &["--enable-grpc-gateway=false"]);
     server.start();
-    let dcs = connect(settings(&[&server.url], false), PATIENCE).await;
+    let dcs = connect(settings(&[&server.url], false), TIMEOUT).await;
     write(&dcs, 1).await;
     assert_eq!(dcs.load().await.unwrap().status, at(1));
     for prefix in ["v3alpha", "v3beta", "v3"] {
@@ -79,7 +79,7 @@ async fn a_server_that_starts_late_is_waited_for() {
     assert!(!follower.seen.borrow().reachable);
     server.start();
     follower.sees("an empty cluster", |seen| seen.reachable && seen.view.is_some()).await;
-    dcs.set_patience(PATIENCE);
+    dcs.set_timeout(TIMEOUT);
     write(&dcs, 2).await;
     sees(&mut follower, 2).await;
 }
@@ -97,9 +97,9 @@ async fn a_watch_survives_compaction_and_restart() {
 
     server.kill();
     follower.sees("the loss", |seen| !seen.reachable).await;
-    dcs.set_patience(Duration::from_millis(300));
+    dcs.set_timeout(Duration::from_millis(300));
     assert!(matches!(dcs.load().await, Err(StoreError::Unreachable(_))));
-    dcs.set_patience(PATIENCE);
+    dcs.set_timeout(TIMEOUT);
     server.start();
     // These writes are compacted before the follower has reconnected.
     for lsn in 2..=5 {
@@ -129,11 +129,8 @@ async fn a_silent_server_is_noticed() {
     let frozen = asked;
     let failed = dcs.renew(&session, &leadership).await;
     assert!(matches!(failed, Err(RenewError::Store(StoreError::Unreachable(_)))), "{failed:?}");
-    assert!(
-        Moment::now().since(asked) < PATIENCE / 2,
-        "one attempt takes ttl/10, and not all of the patience"
-    );
-    dcs.set_patience(Duration::from_secs(1));
+    assert!(Moment::now().since(asked) < TIMEOUT / 2, "one attempt takes ttl/10, and not the whole timeout");
+    dcs.set_timeout(Duration::from_secs(1));
     let unknown = dcs.write_status(&at(1)).await;
     assert!(matches!(unknown, Err(StoreError::Unknown(_) | StoreError::Unreachable(_))), "{unknown:?}");
     // The leader keeps renewing, and every failure starts a new check. This must not delay the
@@ -145,7 +142,7 @@ async fn a_silent_server_is_noticed() {
     let noticed = Moment::now().since(frozen);
     assert!(noticed < Duration::from_secs(15), "noticed after {noticed:?}");
     server.freeze(false);
-    dcs.set_patience(PATIENCE);
+    dcs.set_timeout(TIMEOUT);
     follower.sees("the return", |seen| seen.reachable).await;
     write(&dcs, 2).await;
     sees(&mut follower, 2).await;
@@ -207,7 +204,7 @@ async fn one_of_three_servers_may_fail() {
 #[tokio::test]
 async fn a_replaced_store_is_not_believed() {
     let (mut server, _) = one();
-    let dcs = connect(settings(&[&server.url], false), PATIENCE).await;
+    let dcs = connect(settings(&[&server.url], false), TIMEOUT).await;
     let mut follower = Follower::new(&dcs);
     write(&dcs, 7).await;
     sees(&mut follower, 7).await;
@@ -216,14 +213,14 @@ async fn a_replaced_store_is_not_believed() {
     server.add_args(&["--initial-cluster-token", "another"]);
     server.start();
     drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await);
-    dcs.set_patience(Duration::from_secs(2));
+    dcs.set_timeout(Duration::from_secs(2));
     let refused = dcs.load().await.unwrap_err();
     assert!(refused.to_string().contains("another store"), "{refused}");
     assert!(dcs.write_status(&at(8)).await.is_err());
     assert!(!follower.seen.borrow_and_update().reachable);
     assert_eq!(follower.seen.borrow().view.as_ref().unwrap().status, at(7));
     // A node that starts afresh uses what is there.
-    let fresh = connect(settings(&[&server.url], false), PATIENCE).await;
+    let fresh = connect(settings(&[&server.url], false), TIMEOUT).await;
     assert_eq!(fresh.load().await.unwrap().status, StatusRecord::default());
 }
 
@@ -232,14 +229,14 @@ async fn a_replaced_store_is_not_believed() {
 #[tokio::test]
 async fn a_store_from_the_past_is_not_believed() {
     let (mut server, _) = one();
-    let dcs = connect(settings(&[&server.url], false), PATIENCE).await;
+    let dcs = connect(settings(&[&server.url], false), TIMEOUT).await;
     for lsn in 1..=20 {
         write(&dcs, lsn).await;
     }
     server.destroy();
     server.start();
     drop(raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await);
-    dcs.set_patience(Duration::from_secs(2));
+    dcs.set_timeout(Duration::from_secs(2));
     let refused = dcs.load().await.unwrap_err();
     assert!(matches!(refused, StoreError::Regressed { .. }), "{refused}");
 }
@@ -249,7 +246,7 @@ async fn a_store_from_the_past_is_not_believed() {
 #[tokio::test]
 async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
     let (mut server, _) = one();
-    let dcs = connect(settings(&[&server.url], false), PATIENCE).await;
+    let dcs = connect(settings(&[&server.url], false), TIMEOUT).await;
     let mut follower = Follower::new(&dcs);
     for lsn in 1..=20 {
         write(&dcs, lsn).await;
@@ -258,7 +255,7 @@ async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
     server.destroy();
     server.start();
     let mut other = raw(&crate::store_fixture::etcd(std::slice::from_ref(&server.url))).await;
-    dcs.set_patience(Duration::from_secs(2));
+    dcs.set_timeout(Duration::from_secs(2));
     let refused = dcs.write_status(&at(21)).await.unwrap_err();
     assert!(refused.to_string().contains("went back"), "{refused}");
     for count in 0..100 {
@@ -268,7 +265,7 @@ async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
     assert!(matches!(refused, StoreError::Regressed { .. }), "{refused}");
     follower.sees("a store that is not believed", |seen| !seen.reachable).await;
     // A node that starts afresh uses what is there.
-    connect(settings(&[&server.url], false), PATIENCE).await.load().await.unwrap();
+    connect(settings(&[&server.url], false), TIMEOUT).await.load().await.unwrap();
 }
 
 /// P040: users and expiring tokens. After a restart, the server has lost all tokens.
@@ -292,12 +289,12 @@ async fn users_are_logged_in_again() {
         EtcdConfig { user, ..settings(&[&url], false) }
     };
     // The settings name a user before authentication is enabled in etcd.
-    let early = connect(login("robin"), PATIENCE).await;
+    let early = connect(login("robin"), TIMEOUT).await;
     write(&early, 1).await;
     admin.auth_enable().await.unwrap();
     write(&early, 2).await;
 
-    let dcs = connect(login("robin"), PATIENCE).await;
+    let dcs = connect(login("robin"), TIMEOUT).await;
     let mut follower = Follower::new(&dcs);
     sees(&mut follower, 2).await;
     let session = dcs.open_session(TTL).await.unwrap();
@@ -316,11 +313,11 @@ async fn users_are_logged_in_again() {
     sees(&mut follower, 4).await;
 
     for stranger in [login("wrong"), settings(&[&server.url], false)] {
-        let refused = connect(stranger, PATIENCE).await.load().await;
+        let refused = connect(stranger, TIMEOUT).await.load().await;
         assert!(matches!(refused, Err(StoreError::Auth(_))), "{refused:?}");
     }
     let elsewhere =
-        Dcs::connect(&StoreConfig::Etcd(login("robin")), ClusterKeys::new("other", "batman"), PATIENCE).await;
+        Dcs::connect(&StoreConfig::Etcd(login("robin")), ClusterKeys::new("other", "batman"), TIMEOUT).await;
     let refused = elsewhere.unwrap().load().await;
     assert!(matches!(refused, Err(StoreError::Auth(_))), "{refused:?}");
 
@@ -340,7 +337,7 @@ async fn users_are_logged_in_again() {
 async fn members_that_take_the_place_of_others_are_found() {
     let mut old = EtcdServer::new("http", &[]);
     old.start();
-    let dcs = connect(settings(&[&old.url], false), PATIENCE).await;
+    let dcs = connect(settings(&[&old.url], false), TIMEOUT).await;
     let mut follower = Follower::new(&dcs);
     write(&dcs, 1).await;
     sees(&mut follower, 1).await;
@@ -360,7 +357,7 @@ async fn members_that_take_the_place_of_others_are_found() {
     }
     // etcd refuses the removal until the new member is ready.
     while admin.member_remove(first).await.is_err() {
-        assert!(Moment::now() < end + PATIENCE, "the old member cannot be removed");
+        assert!(Moment::now() < end + TIMEOUT, "the old member cannot be removed");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     old.kill();
@@ -378,7 +375,7 @@ async fn hosts_follow_the_settings_and_wrong_ones_do_no_harm() {
     let dcs = connect(wrong.clone(), Duration::from_secs(1)).await;
     assert!(matches!(dcs.load().await, Err(StoreError::Unreachable(_))));
     dcs::change_etcd(&wrong, &right);
-    dcs.set_patience(PATIENCE);
+    dcs.set_timeout(TIMEOUT);
     write(&dcs, 1).await;
     let other = EtcdServer::new("http", &[]);
     dcs::change_etcd(&right, &settings(&[&other.url], false));
@@ -451,7 +448,7 @@ async fn certificates_are_checked_both_ways() {
     for (from, to) in good_files.iter().zip(&client) {
         std::fs::copy(from, to).unwrap();
     }
-    dcs.set_patience(PATIENCE);
+    dcs.set_timeout(TIMEOUT);
     write(&dcs, 2).await;
     let mut follower = Follower::new(&dcs);
     sees(&mut follower, 2).await;
@@ -482,7 +479,7 @@ async fn a_self_signed_certificate_is_believed_where_it_is_named() {
         server.add_args(&["--cert-file", cert.to_str().unwrap(), "--key-file", key.to_str().unwrap()]);
         server.start();
         if is_ours {
-            write(&connect(config, PATIENCE).await, 1).await;
+            write(&connect(config, TIMEOUT).await, 1).await;
         } else {
             // While the server starts, it refuses every connection. Wait for the error about the
             // name.
@@ -493,7 +490,7 @@ async fn a_self_signed_certificate_is_believed_where_it_is_named() {
                 if refused.contains("not valid for") {
                     break;
                 }
-                assert!(Moment::now().since(asked) < PATIENCE, "{refused}");
+                assert!(Moment::now().since(asked) < TIMEOUT, "{refused}");
             }
         }
     }
@@ -525,7 +522,7 @@ async fn every_form_of_address_connects() {
             std::fs::write(&file, &yaml).unwrap();
             let loaded = config::load(Some(&file), std::iter::empty()).unwrap();
             let dcs =
-                Dcs::connect(&loaded.node.store.unwrap(), ClusterKeys::new("service", "batman"), PATIENCE)
+                Dcs::connect(&loaded.node.store.unwrap(), ClusterKeys::new("service", "batman"), TIMEOUT)
                     .await
                     .unwrap();
             dcs.load().await.unwrap_or_else(|error| panic!("{yaml}: {error}"));
@@ -544,11 +541,11 @@ async fn a_full_store_does_not_end_an_epoch() {
     let session = dcs.open_session(TTL).await.unwrap();
     let leadership = won(&dcs, &name("n1"), &session).await;
     let before = dcs.load().await.unwrap().revision;
-    dcs.has_room().await.unwrap();
+    dcs.has_space().await.unwrap();
     assert_eq!(dcs.load().await.unwrap().revision, before, "to ask for room is no write");
     let mut operator = raw(&config).await;
     while operator.put("/filler", "x".repeat(100_000), None).await.is_ok() {}
-    assert_eq!(dcs.has_room().await, Err(StoreError::NoSpace), "an idle cluster hears of it too");
+    assert_eq!(dcs.has_space().await, Err(StoreError::NoSpace), "an idle cluster hears of it too");
     assert_eq!(dcs.write_status(&at(1)).await, Err(StoreError::NoSpace));
     renew(&dcs, &session, &leadership).await;
     assert!(matches!(dcs.open_session(TTL).await, Err(StoreError::NoSpace)));

@@ -13,22 +13,22 @@ use crate::cluster::rest::MemberClient;
 use crate::output::retrying;
 
 /// Timeout for the status of a member.
-const MEMBER: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Replaces the last known state of each member by its own answer.
-pub async fn correct(rest: &MemberClient, member_list: &mut MemberList) {
-    let said = join_all(member_list.members.iter().map(|member| word(rest, member))).await;
+pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberList) {
+    let said = join_all(member_list.members.iter().map(|member| reported_status(rest, member))).await;
     let at = |said: &Value, key: &str| said.pointer(key).and_then(Value::as_u64).map(Lsn);
     let end = said.iter().flatten().filter_map(|said| at(said, "/xlog/location")).max();
     for (member, said) in member_list.members.iter_mut().zip(&said) {
         let Some(said) = said else {
-            silent(member);
+            mark_silent(member);
             continue;
         };
         let text = |key: &str| said.get(key).and_then(Value::as_str);
         let role = text("role").unwrap_or_default();
         let leads = matches!(role, "primary" | "master" | "standby_leader");
-        if leads != member.leads() {
+        if leads != member.is_leader() {
             member.role = if role == "standby_leader" {
                 role
             } else if leads {
@@ -53,10 +53,10 @@ pub async fn correct(rest: &MemberClient, member_list: &mut MemberList) {
 }
 
 /// Returns the member at this URL from its own status. `None` if no member answers there.
-pub async fn alone(rest: &MemberClient, url: &str) -> Option<ListedMember> {
+pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMember> {
     let unnamed =
         ListedMember { api_url: Some(url.to_owned()), role: "unknown".to_owned(), ..ListedMember::default() };
-    let answer = rest.ask(url, Method::GET, "patroni", None, MEMBER).await.ok()?;
+    let answer = rest.ask(url, Method::GET, "patroni", None, MEMBER_TIMEOUT).await.ok()?;
     let said: Value = serde_json::from_str(&answer.body).ok()?;
     let text = |key: &str| said.pointer(key).and_then(Value::as_str).map(str::to_owned);
     Some(ListedMember { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
@@ -65,11 +65,11 @@ pub async fn alone(rest: &MemberClient, url: &str) -> Option<ListedMember> {
 /// Adds data that is not in the store: the progress of a copy, and actions that fail repeatedly.
 pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     let asked = member_list.members.iter_mut().map(|member| async {
-        let said = word(rest, member).await;
+        let said = reported_status(rest, member).await;
         let own = |key: &str| said.as_ref().and_then(|said| said.get("patroni")?.get(key));
         let copying = own("copying").filter(|_| member.state == "creating replica");
         member.copying = copying.and_then(Value::as_str).map(str::to_owned);
-        member.is_second_primary = !member.leads()
+        member.is_second_primary = !member.is_leader()
             && said.as_ref().and_then(|said| said.get("role")).is_some_and(|role| role == "primary");
         member.retrying = retrying::read(own("retrying"));
     });
@@ -77,8 +77,9 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
 }
 
 /// Returns the status that a member reports.
-async fn word(rest: &MemberClient, member: &ListedMember) -> Option<Value> {
-    let answer = rest.ask(member.api_url.as_deref()?, Method::GET, "patroni", None, MEMBER).await.ok()?;
+async fn reported_status(rest: &MemberClient, member: &ListedMember) -> Option<Value> {
+    let answer =
+        rest.ask(member.api_url.as_deref()?, Method::GET, "patroni", None, MEMBER_TIMEOUT).await.ok()?;
     let said: Value = serde_json::from_str(&answer.body).ok()?;
     // Ignore the answer if another member now uses this URL.
     let name = said.pointer("/patroni/name").and_then(Value::as_str);
@@ -87,8 +88,8 @@ async fn word(rest: &MemberClient, member: &ListedMember) -> Option<Value> {
 
 /// Marks a member that does not answer. Its last known role may be wrong, so it no longer counts as
 /// leader.
-fn silent(member: &mut ListedMember) {
-    if member.leads() {
+fn mark_silent(member: &mut ListedMember) {
+    if member.is_leader() {
         member.role.push('?');
     }
     member.state = format!("no answer (was {})", member.state);

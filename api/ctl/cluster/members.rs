@@ -95,7 +95,7 @@ pub struct LsnAndLag(pub Option<(String, u64)>);
 impl ListedMember {
     /// True if this member is the leader.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.role.ends_with("leader")
     }
 }
@@ -160,7 +160,7 @@ impl MemberList {
     /// Returns the leader.
     #[must_use]
     pub fn leader(&self) -> Option<&ListedMember> {
-        self.members.iter().find(|member| member.leads())
+        self.members.iter().find(|member| member.is_leader())
     }
 
     /// Returns the member with this name.
@@ -326,7 +326,7 @@ pub fn address(url: &str) -> Option<(String, Option<u16>)> {
 pub fn leader_first(seen: &ClusterSnapshot) -> impl Iterator<Item = &ListedMember> {
     let members = &seen.member_list.members;
     let leads = |leads: bool| {
-        members.iter().filter(move |member| member.leads() == leads && member.api_url.is_some())
+        members.iter().filter(move |member| member.is_leader() == leads && member.api_url.is_some())
     };
     leads(true).chain(leads(false))
 }

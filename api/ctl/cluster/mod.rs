@@ -26,17 +26,17 @@ use crate::cluster::settings::CtlSettings;
 use crate::output::time;
 
 /// Timeout of the store.
-pub const STORE: Duration = Duration::from_secs(5);
+pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the store if a member can be asked instead.
 const STORE_OR_MEMBER: Duration = Duration::from_millis(1500);
 /// Timeout of a member if the store is unreachable.
-const MEMBER: Duration = Duration::from_secs(5);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the member list is older than this number of seconds, the title shows its age.
 const OLD: i64 = 5;
 /// If the store did not answer, members are asked for this time, and then the store again.
 const ASK_STORE_AGAIN: Duration = Duration::from_secs(10);
 /// Pause between two checks while waiting.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The default of `loop_wait`, as in Patroni.
 const LOOP_WAIT: Duration = Duration::from_secs(10);
 
@@ -101,7 +101,7 @@ impl ClusterSnapshot {
     ///
     /// # Errors
     /// If the store could not be read.
-    pub fn wish_revision(&self) -> anyhow::Result<Option<Revision>> {
+    pub fn failover_revision(&self) -> anyhow::Result<Option<Revision>> {
         let view = self
             .view
             .as_ref()
@@ -142,7 +142,7 @@ impl ClusterAccess {
 
     /// The address of the store, for messages.
     #[must_use]
-    pub fn place(&self) -> &str {
+    pub fn store_address(&self) -> &str {
         &self.place
     }
 
@@ -154,12 +154,12 @@ impl ClusterAccess {
         let Some(cluster) = cluster.or(settings.scope.as_deref()) else {
             bail!("which cluster? name it, or give a configuration file with scope: NAME (-c FILE)");
         };
-        let patience = if settings.urls.is_empty() { STORE } else { STORE_OR_MEMBER };
+        let time_limit = if settings.urls.is_empty() { STORE_TIMEOUT } else { STORE_OR_MEMBER };
         let keys = ClusterKeys::new(&settings.namespace, cluster);
-        let store = Dcs::connect(&settings.store, keys, patience).await?;
+        let store = Dcs::connect(&settings.store, keys, time_limit).await?;
         let rest = MemberClient::new(&settings.client)?;
         if let Some(secret) = &settings.secret {
-            rest.show_secret(secret);
+            rest.set_secret(secret);
         }
         Ok(Self {
             cluster: cluster.to_owned(),
@@ -193,7 +193,7 @@ impl ClusterAccess {
         let unread = || format!("cluster {} cannot be read at {}", self.cluster, self.place);
         let view = self.store.load().await.with_context(unread)?;
         if let Some(secret) = &view.protection.secret {
-            self.rest.show_secret(secret);
+            self.rest.set_secret(secret);
         }
         let known =
             !view.members.is_empty() || view.config.is_some() || view.initialize != Initialize::Absent;
@@ -210,7 +210,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// If neither the store nor a member answers.
-    pub async fn look(&self) -> anyhow::Result<ClusterSnapshot> {
+    pub async fn read_state(&self) -> anyhow::Result<ClusterSnapshot> {
         let failed = if self.gone.get().is_some_and(is_recent) {
             anyhow::anyhow!("cluster {} could not be read at {}", self.cluster, self.place)
         } else {
@@ -224,13 +224,13 @@ impl ClusterAccess {
         };
         let (mut old, mut alone) = (None, Vec::new());
         for url in &self.urls {
-            match self.rest.ask(url, Method::GET, "cluster", None, MEMBER).await {
+            match self.rest.ask(url, Method::GET, "cluster", None, MEMBER_TIMEOUT).await {
                 Ok(answer) => match serde_json::from_str::<Value>(&answer.body) {
                     Ok(body) if answer.code == 200 => return self.ask_about(url, &body, &failed).await,
                     // A member that has not reached the store for longer than the ttl answers with
                     // an error code. Use its data only if no other member answers.
                     Ok(body) if body.get("members").is_some() => old = old.or(Some((url, body))),
-                    _ => match from_members::alone(&self.rest, url).await {
+                    _ => match from_members::single_member(&self.rest, url).await {
                         Some(member) => alone.push(member),
                         None => note(format!("{url} answered {}", answer.code)),
                     },
@@ -281,7 +281,7 @@ impl ClusterAccess {
         failed: &anyhow::Error,
     ) -> anyhow::Result<ClusterSnapshot> {
         let ask = async |endpoint| {
-            let asked = self.rest.ask(url, Method::GET, endpoint, None, MEMBER).await;
+            let asked = self.rest.ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await;
             asked.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok())
         };
         let (settings, status) = (ask("config").await, ask("patroni").await);
@@ -295,7 +295,7 @@ impl ClusterAccess {
         if let Some(age) = age.filter(|age| *age >= OLD) {
             member_list.identity = format!("store unreachable for {}", time::age(age));
         }
-        from_members::correct(&self.rest, &mut member_list).await;
+        from_members::update_from_members(&self.rest, &mut member_list).await;
         Ok(ClusterSnapshot {
             member_list,
             modes: ClusterModes::read(settings.as_ref()),
@@ -307,7 +307,7 @@ impl ClusterAccess {
     /// Reads one endpoint from any configured member.
     pub async fn of_any_member(&self, endpoint: &str) -> Option<Value> {
         for url in &self.urls {
-            if let Ok(answer) = self.rest.ask(url, Method::GET, endpoint, None, MEMBER).await
+            if let Ok(answer) = self.rest.ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await
                 && answer.code == 200
                 && let Ok(body) = serde_json::from_str(&answer.body)
             {
@@ -321,7 +321,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// If the store could not be read.
-    pub async fn until(
+    pub async fn wait_until(
         &self,
         limit: Duration,
         awaited: impl Fn(&ClusterView) -> bool,
@@ -335,7 +335,7 @@ impl ClusterAccess {
             if Moment::now() >= end {
                 return Ok(None);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -366,7 +366,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// If the store does not answer.
-    pub async fn wish(
+    pub async fn request_failover(
         &self,
         leader: Option<&str>,
         candidate: Option<&str>,
@@ -386,7 +386,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// If the request was changed, or the store does not answer.
-    pub async fn clear_wish(&self, revision: Revision) -> anyhow::Result<()> {
+    pub async fn clear_failover(&self, revision: Revision) -> anyhow::Result<()> {
         if self.store.clear_failover(Some(revision)).await? {
             return Ok(());
         }

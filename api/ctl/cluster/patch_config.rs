@@ -12,7 +12,7 @@ use crate::cluster::{ClusterAccess, ClusterSnapshot, select};
 use crate::output::prompt::note;
 
 /// Timeout of a request.
-const SOON: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sets `key`, or removes it if `value` is null. `what` describes the change in error messages.
 ///
@@ -28,7 +28,7 @@ pub async fn send(
     let body = json!({ key: value });
     for member in leader_first(seen) {
         let url = select::api_url(member)?;
-        match access.rest().ask(url, Method::PATCH, "config", Some(&body), SOON).await {
+        match access.rest().ask(url, Method::PATCH, "config", Some(&body), REQUEST_TIMEOUT).await {
             Err(error) => note(format!("Member {} is not accessible: {error}", member.name)),
             Ok(answer) if answer.code == 200 => return Ok(()),
             Ok(answer) => {

@@ -12,16 +12,16 @@ use crate::output::prompt::note;
 use crate::output::time;
 
 /// Interval for reading the store.
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits for `work` and prints the changes in the meantime.
-pub async fn shown<T>(access: &ClusterAccess, work: impl Future<Output = T>) -> T {
+pub async fn with_progress<T>(access: &ClusterAccess, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let mut before: Option<ClusterProgress> = None;
     loop {
         tokio::select! {
             done = &mut work => return done,
-            now = look(access) => {
+            now = read(access) => {
                 let Some(now) = now else { continue };
                 if let Some(before) = &before {
                     now.since(before).into_iter().for_each(|line| note(format!("{} {line}", time::stamp(false))));
@@ -32,8 +32,8 @@ pub async fn shown<T>(access: &ClusterAccess, work: impl Future<Output = T>) -> 
     }
 }
 
-async fn look(access: &ClusterAccess) -> Option<ClusterProgress> {
-    tokio::time::sleep(PAUSE).await;
+async fn read(access: &ClusterAccess) -> Option<ClusterProgress> {
+    tokio::time::sleep(POLL_INTERVAL).await;
     // Ignore errors, because the store may be unreachable for a moment.
     access.view().await.ok().map(|view| ClusterProgress::of(&view))
 }

@@ -67,8 +67,8 @@ impl MemberClient {
 
     /// Sends the members' secret with each protected call. Users who can read it in the store or on
     /// a member's host may control the cluster.
-    pub fn show_secret(&self, secret: &Secret) {
-        self.0.show_secret(secret);
+    pub fn set_secret(&self, secret: &Secret) {
+        self.0.set_secret(secret);
     }
 
     /// Sends a request to `endpoint` of the member with this `api_url`.

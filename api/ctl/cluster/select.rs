@@ -13,7 +13,7 @@ pub fn with_role(member_list: &MemberList, role: RoleArg) -> Vec<&ListedMember> 
     match role {
         RoleArg::Any => member_list.members.iter().collect(),
         RoleArg::Replica | RoleArg::Standby => {
-            member_list.members.iter().filter(|member| !member.leads()).collect()
+            member_list.members.iter().filter(|member| !member.is_leader()).collect()
         }
         RoleArg::Leader => leader.into_iter().collect(),
         RoleArg::Primary => leader.into_iter().filter(|leader| leader.role != "standby_leader").collect(),
@@ -96,7 +96,7 @@ pub fn named<'a>(
 ///
 /// # Errors
 /// If the user does not confirm.
-pub fn agreed(members: &[&ListedMember], force: bool, action: &str) -> anyhow::Result<()> {
+pub fn confirm(members: &[&ListedMember], force: bool, action: &str) -> anyhow::Result<()> {
     let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
     let question = format!("Are you sure you want to {action} members {}?", names.join(", "));
     if force || prompt::confirm(&question)? {

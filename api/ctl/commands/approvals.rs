@@ -18,7 +18,7 @@ use crate::output::prompt::{TYPE, confirm, note, prompt, say};
 use crate::output::{Cell, OutputFormat, OutputTable, report};
 
 /// Timeout of a member.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to do with approvals.
 #[derive(Debug, Subcommand)]
@@ -71,13 +71,13 @@ pub async fn approvals(settings: &CtlSettings, verb: &ApprovalsCommand) -> anyho
         }
         ApprovalsCommand::Ask { cluster, member, act, reason } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
-            let seen = access.look().await?;
+            let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             ask(&access, member, &json!({"act": act, "reason": reason})).await
         }
         ApprovalsCommand::Agree { cluster, member, ticket, force } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
-            let seen = access.look().await?;
+            let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             agree(&access, member, ticket, force).await
         }
@@ -95,7 +95,7 @@ pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) ->
     if text(&request, "takes") == "confirm" {
         return agree(access, member, ticket, &ForceArg { force: false }).await;
     }
-    report::tell(
+    report::result(
         || request.clone(),
         format!(
             "{} waits for an approval until {}; another user must run: matriarchctl --user NAME approvals agree {} {} {}",
@@ -109,7 +109,7 @@ pub async fn ask(access: &ClusterAccess, member: &ListedMember, body: &Value) ->
 }
 
 async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let mut tally = FailureCount::new("asking for approvals");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
@@ -193,7 +193,7 @@ async fn called(
     wanted: u16,
 ) -> anyhow::Result<Value> {
     let url = select::api_url(member)?;
-    let answer = access.rest().ask(url, method, endpoint, body, PATIENCE).await?;
+    let answer = access.rest().ask(url, method, endpoint, body, TIMEOUT).await?;
     if answer.code != wanted {
         bail!("{} answered {answer}", member.name);
     }

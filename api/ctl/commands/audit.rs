@@ -57,7 +57,7 @@ pub async fn audit(settings: &CtlSettings, wanted: &AuditArgs) -> anyhow::Result
 }
 
 async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let mut tally = FailureCount::new("reading the audit");
     let mut acts = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
@@ -85,7 +85,7 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
 }
 
 async fn verify(access: &ClusterAccess, names: &[String]) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let view = access.view().await;
     if let Err(error) = &view {
         note(format!(

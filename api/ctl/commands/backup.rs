@@ -16,15 +16,15 @@ use crate::output::prompt::{note, say};
 use crate::output::{Cell, OutputFormat, OutputTable, report, time};
 
 /// Time limit for one answer of the leader.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two questions while the work runs.
-pub(super) const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a leader is asked that has not read the catalogue yet.
 const TRIES: u32 = 120;
 /// Time limit for the removal of a copy.
-const REMOVAL: Duration = Duration::from_secs(120);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for the whole work. The leader uses the same.
-pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// What to do with the backups.
 #[derive(Debug, Subcommand)]
@@ -85,11 +85,11 @@ impl BackupCommand {
 /// # Errors
 /// If there is no leader, no repository is configured, or the work fails.
 pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     match verb {
         BackupCommand::List { format, .. } => {
-            list(access, &catalogue(access, leader).await?, *format)?;
+            list(access, &catalog(access, leader).await?, *format)?;
             if *format != OutputFormat::Pretty {
                 return Ok(());
             }
@@ -97,7 +97,7 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
                 let (name, target) = (&member.name, &copy.target);
                 match copy.problem.lines().next().filter(|_| !copy.is_left) {
                     Some(problem) => say(format!("The last restore on {name}, to {target}: {problem}."))?,
-                    None => say(format!("{name} has a copy of {target}: {}.", use_of(&copy)))?,
+                    None => say(format!("{name} has a copy of {target}: {}.", usage_text(&copy)))?,
                 }
             }
             Ok(())
@@ -108,18 +108,18 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
             let made = done.backups.last().context("the leader shows no backup")?;
             let source = done.source.as_ref().map(|source| format!(", {source}")).unwrap_or_default();
             let text = format!("{} is complete: {} in the repository{source}", made.label, size(made.stored));
-            report::tell(|| json!(made), text)
+            report::result(|| json!(made), text)
         }
         BackupCommand::Verify { .. } => {
             let verified = run(access, leader, "verify").await?.verified;
-            verified.iter().try_for_each(say_gaps)?;
+            verified.iter().try_for_each(print_gaps)?;
             let has_gaps = verified.as_ref().is_some_and(|verified| !verified.gaps.is_empty());
             let text = if has_gaps {
                 "the files that are there are well"
             } else {
                 "all files of the repository are well"
             };
-            report::tell(|| json!(verified), text)
+            report::result(|| json!(verified), text)
         }
         BackupCommand::Drill { .. } => {
             let drill = run(access, leader, "drill").await?.drill.context("the leader shows no drill")?;
@@ -130,7 +130,7 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
                 report::note_result(|| json!(drill));
                 bail!("the drill failed: {}", drill.problems.join("; "));
             }
-            report::tell(|| json!(drill), format!("the drill has {}", outcome(&drill)))
+            report::result(|| json!(drill), format!("the drill has {}", outcome(&drill)))
         }
         BackupCommand::Discard { .. } => {
             let copies = copies(access, &seen.member_list).await;
@@ -154,7 +154,7 @@ pub(super) async fn read(
     access: &ClusterAccess,
     leader: &members::ListedMember,
 ) -> anyhow::Result<BackupCatalog> {
-    let answer = access.rest().ask(select::api_url(leader)?, Method::GET, "backups", None, PATIENCE).await?;
+    let answer = access.rest().ask(select::api_url(leader)?, Method::GET, "backups", None, TIMEOUT).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", leader.name);
     }
@@ -163,7 +163,7 @@ pub(super) async fn read(
 }
 
 /// Reads the backups. A new leader needs a moment to read the catalogue, and knows none until then.
-async fn catalogue(access: &ClusterAccess, leader: &members::ListedMember) -> anyhow::Result<BackupCatalog> {
+async fn catalog(access: &ClusterAccess, leader: &members::ListedMember) -> anyhow::Result<BackupCatalog> {
     for _ in 0..TRIES {
         let state = read(access, leader).await?;
         if state.read_at.is_some() || state.why_unread.is_some() {
@@ -172,13 +172,13 @@ async fn catalogue(access: &ClusterAccess, leader: &members::ListedMember) -> an
         if !state.error.is_empty() {
             bail!("{} cannot read the backups: {}", leader.name, state.error);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!("{} has not read the backups yet: run matriarchctl backup check", leader.name)
 }
 
 /// Says which times cannot be restored.
-fn say_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
+fn print_gaps(verified: &BackupVerification) -> anyhow::Result<()> {
     verified.gaps.iter().try_for_each(|gap| {
         say(format!("After the backup {}, {gap}. Later times need a later backup.", gap.after))
     })
@@ -192,14 +192,12 @@ pub(super) async fn begin(
 ) -> anyhow::Result<()> {
     let mut tries = 0;
     loop {
-        let answer = access
-            .rest()
-            .ask(select::api_url(member)?, Method::POST, "backups", Some(body), PATIENCE)
-            .await?;
+        let answer =
+            access.rest().ask(select::api_url(member)?, Method::POST, "backups", Some(body), TIMEOUT).await?;
         tries += 1;
         match answer.code {
             202 => return Ok(()),
-            503 if tries < TRIES => tokio::time::sleep(PAUSE).await,
+            503 if tries < TRIES => tokio::time::sleep(POLL_INTERVAL).await,
             _ => bail!("{} answered {answer}", member.name),
         }
     }
@@ -222,7 +220,7 @@ pub(super) async fn copies<'a>(
 }
 
 /// Says how to read the copy, or why that is not possible.
-fn use_of(copy: &RestoredCopy) -> String {
+fn usage_text(copy: &RestoredCopy) -> String {
     match &copy.socket {
         _ if !copy.problem.is_empty() => copy.problem.clone(),
         Some(socket) => format!("psql -h {socket} -p 5432 -U {}", copy.user),
@@ -237,12 +235,12 @@ async fn discard(access: &ClusterAccess, member: &members::ListedMember) -> anyh
         loop {
             match read(access, member).await?.copy {
                 Some(copy) if copy.is_left => bail!("{}: {}", member.name, copy.problem),
-                Some(_) => tokio::time::sleep(PAUSE).await,
+                Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 None => return Ok(()),
             }
         }
     };
-    tokio::time::timeout(REMOVAL, gone)
+    tokio::time::timeout(REMOVAL_TIMEOUT, gone)
         .await
         .with_context(|| format!("{} still removes the copy: see matriarchctl backup list", member.name))??;
     say(format!("the copy on {} is removed", member.name))
@@ -256,7 +254,7 @@ pub(super) struct PercentReport {
 
 impl PercentReport {
     /// `since` is the beginning of the work, in seconds since 1970.
-    pub(super) fn tell(&mut self, since: u64, percent: Option<f64>) {
+    pub(super) fn print_progress(&mut self, since: u64, percent: Option<f64>) {
         if let Some(percent) = percent.filter(|percent| *percent >= self.told + 10.0) {
             self.told = percent;
             note(progress(since, percent));
@@ -297,10 +295,10 @@ async fn run(
     let mut report = PercentReport::default();
     let ended = async {
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let state = read(access, leader).await?;
             match &state.running {
-                Some(running) => report.tell(running.since, running.percent),
+                Some(running) => report.print_progress(running.since, running.percent),
                 None if state.error.is_empty() && state.read_at.is_none() => {
                     bail!("{} is not the leader any more: the work was ended", leader.name)
                 }
@@ -313,7 +311,7 @@ async fn run(
             }
         }
     };
-    tokio::time::timeout(LONGEST, ended)
+    tokio::time::timeout(WORK_TIMEOUT, ended)
         .await
         .context("it runs for more than a day: see matriarchctl backup list")?
 }
@@ -370,7 +368,7 @@ fn list(access: &ClusterAccess, state: &BackupCatalog, format: OutputFormat) -> 
             problems => problems.join("; "),
         };
         say(format!("Verified at {}: {found}.", at(verified.at)))?;
-        say_gaps(verified)?;
+        print_gaps(verified)?;
     }
     if let Some(drill) = &state.drill {
         say(format!("The drill of {} has {}.", at(drill.ended), outcome(drill)))?;

@@ -170,7 +170,7 @@ fn encoded(text: &str) -> String {
 /// # Errors
 /// If the members cannot be read, or none has published an address.
 pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionStringArgs) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let address = |member: &ListedMember| Some((member.host.clone()?, member.port.unwrap_or(5432)));
     let hosts: Vec<(String, u16)> = seen.member_list.members.iter().filter_map(address).collect();
     if hosts.is_empty() {
@@ -178,7 +178,7 @@ pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionString
     }
     let target = ConnectionTarget { hosts: &hosts, user: wanted.username.as_deref(), dbname: &wanted.dbname };
     let text = target.write(wanted.driver);
-    report::tell(|| text.clone().into(), &text)?;
+    report::result(|| text.clone().into(), &text)?;
     if !wanted.driver.advice().is_empty() {
         note(wanted.driver.advice());
     }

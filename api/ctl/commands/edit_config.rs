@@ -19,7 +19,7 @@ use crate::output::prompt::say;
 use crate::output::{prompt, report, yaml};
 
 /// Timeout for a member to test new settings with its PostgreSQL.
-const TRIAL: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `show-config`.
 ///
@@ -27,7 +27,7 @@ const TRIAL: Duration = Duration::from_secs(30);
 /// If the store cannot be read.
 pub async fn show(access: &ClusterAccess) -> anyhow::Result<()> {
     match access.settings_document().await? {
-        Some(document) => report::tell(|| document.clone(), yaml::block(&document)),
+        Some(document) => report::result(|| document.clone(), yaml::block(&document)),
         None => bail!(
             "cluster {} has no settings in the store: it was never bootstrapped, or its name is wrong",
             access.cluster()
@@ -93,10 +93,10 @@ async fn through_a_member(access: &ClusterAccess, after: &Value, revision: Revis
     if now != Some(revision) {
         return Ok(false);
     }
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     for member in leader_first(&seen) {
         let Ok(url) = select::api_url(member) else { continue };
-        match access.rest().ask(url, Method::PUT, "config", Some(after), TRIAL).await {
+        match access.rest().ask(url, Method::PUT, "config", Some(after), TEST_TIMEOUT).await {
             Ok(answer) if answer.code == 200 => return Ok(true),
             Ok(answer) if answer.code < 500 => {
                 let why = answer.body.trim().trim_end_matches("; nothing was changed");
@@ -117,7 +117,7 @@ fn mistyped<'a>(before: &Value, after: &'a Value) -> Vec<(&'a str, &'static str)
         |name: &str| before.pointer("/postgresql/parameters").and_then(|known| known.get(name)).is_none();
     let new =
         parameters(after).into_iter().flatten().map(|(name, _)| name.as_str()).filter(|name| is_new(name));
-    new.filter_map(|name| Some((name, config::postgres_parameters::meant(name)?))).collect()
+    new.filter_map(|name| Some((name, config::postgres_parameters::similar_name(name)?))).collect()
 }
 
 /// Applies the command line options to the settings. Returns `None` if there are no such options.
@@ -216,7 +216,7 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
     let editor = std::env::var("EDITOR").ok().filter(|editor| !editor.is_empty());
     let choices = editor.into_iter().chain(["editor".to_owned(), "vi".to_owned()]);
     // Only this user may read the file, because the settings can contain secrets.
-    let chance = api::identity::chance().context("the system gives no random numbers")?;
+    let chance = api::identity::random().context("the system gives no random numbers")?;
     let name = format!("{}-config-{chance:032x}.yaml", cluster.replace('/', "_"));
     let path = std::env::temp_dir().join(name);
     let mut file = std::fs::File::options()

@@ -116,7 +116,7 @@ pub async fn haproxy(
     settings: &CtlSettings,
     wanted: &HaproxyArgs,
 ) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
     let servers: Vec<HaproxyServer> =
         seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
@@ -151,7 +151,7 @@ pub async fn haproxy(
         );
         servers.iter().for_each(|server| text.extend(["\n", &server.line()]));
     }
-    report::tell(|| text.clone().into(), &text)
+    report::result(|| text.clone().into(), &text)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::output::{Cell, OutputFormat, OutputTable};
 use crate::output::{report, time};
 
 /// Timeout of a member.
-const MEMBER: Duration = Duration::from_secs(10);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl WatchArgs {
     /// Returns the interval for repeating the output; `None` if it is shown once.
@@ -61,7 +61,7 @@ pub async fn list(settings: &CtlSettings, wanted: &ListArgs, tree: bool) -> anyh
             say(time::stamp(false))?;
         }
         for access in &reaches {
-            match access.look().await {
+            match access.read_state().await {
                 Ok(mut seen) => {
                     if shape.is_table() {
                         from_members::complete(access.rest(), &mut seen.member_list).await;
@@ -69,11 +69,11 @@ pub async fn list(settings: &CtlSettings, wanted: &ListArgs, tree: bool) -> anyh
                     let (member_list, cluster) = (&seen.member_list, access.cluster());
                     let text = list_rows::write(member_list, cluster, wanted.extended, shape);
                     if tree {
-                        report::tell(|| list_rows::rows(member_list, cluster), text)?;
+                        report::result(|| list_rows::rows(member_list, cluster), text)?;
                     } else {
                         say(text)?;
                     }
-                    store::tell_missed(&access.store_members().await);
+                    store::warn_about_silent_voters(&access.store_members().await);
                 }
                 // With `--watch`, continue after an error, because the store may come back.
                 Err(error) if interval.is_some() => note(format!("{error:#}")),
@@ -126,7 +126,7 @@ pub async fn history(access: &ClusterAccess, format: OutputFormat) -> anyhow::Re
 /// # Errors
 /// If there is no such member, or it has not published an address.
 pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let member = select::one(
         &seen.member_list,
         access.cluster(),
@@ -137,7 +137,7 @@ pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow
         bail!("{} publishes no address of its Postgres yet: look at its log", member.name);
     };
     let port = member.port.unwrap_or(5432);
-    report::tell(|| json!({"host": host, "port": port}), format!("host={host} port={port}"))
+    report::result(|| json!({"host": host, "port": port}), format!("host={host} port={port}"))
 }
 
 /// `version`.
@@ -146,11 +146,11 @@ pub async fn dsn(access: &ClusterAccess, member_choice: &MemberChoice) -> anyhow
 /// If the cluster cannot be read, or a member does not answer.
 pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[String]) -> anyhow::Result<()> {
     let own = env!("CARGO_PKG_VERSION");
-    report::tell(|| json!({"matriarchctl": own}), format!("matriarchctl version {own}"))?;
+    report::result(|| json!({"matriarchctl": own}), format!("matriarchctl version {own}"))?;
     let Some(cluster) = cluster else { return Ok(()) };
     say("")?;
     let access = ClusterAccess::open(settings, Some(cluster)).await?;
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let (mut silent, mut found) = (0, serde_json::Map::new());
     for member in select::named(&seen.member_list, cluster, names, RoleArg::Any)? {
         match ask(&access, member, "patroni").await {
@@ -165,7 +165,7 @@ pub async fn version(settings: &CtlSettings, cluster: Option<&str>, names: &[Str
                     keys.iter().map(|(key, path)| (*key, body.pointer(path).cloned())).collect(),
                 );
                 let text = format!("{}: {}", member.name, versions(&body));
-                report::tell(|| json!({"matriarchctl": own, "members": found}), text)?;
+                report::result(|| json!({"matriarchctl": own, "members": found}), text)?;
             }
             Err(error) => {
                 silent += 1;
@@ -188,7 +188,8 @@ pub async fn ask(
     member: &crate::cluster::members::ListedMember,
     endpoint: &str,
 ) -> anyhow::Result<Value> {
-    let answer = access.rest().ask(select::api_url(member)?, Method::GET, endpoint, None, MEMBER).await?;
+    let answer =
+        access.rest().ask(select::api_url(member)?, Method::GET, endpoint, None, MEMBER_TIMEOUT).await?;
     if !answer.advice().is_empty() {
         bail!("it answered {answer}");
     }

@@ -36,7 +36,7 @@ impl ListLayout {
 #[must_use]
 pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: ListLayout) -> String {
     let table = shape.is_table();
-    let sheet = sheet(member_list, cluster, extended, shape, table);
+    let sheet = member_table(member_list, cluster, extended, shape, table);
     let text = match shape {
         ListLayout::Tree => sheet.table(false),
         ListLayout::Rows(format) => sheet.write(format, "\t"),
@@ -49,13 +49,16 @@ pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: Lis
 /// # Errors
 /// If standard output is closed.
 pub fn show(member_list: &MemberList, cluster: &str, format: OutputFormat) -> anyhow::Result<()> {
-    report::tell(|| rows(member_list, cluster), write(member_list, cluster, false, ListLayout::Rows(format)))
+    report::result(
+        || rows(member_list, cluster),
+        write(member_list, cluster, false, ListLayout::Rows(format)),
+    )
 }
 
 /// Makes the members as they are now the result of a command with `-f json`.
 pub async fn note_result(access: &ClusterAccess) {
     if report::is_on()
-        && let Ok(seen) = access.look().await
+        && let Ok(seen) = access.read_state().await
     {
         report::note_result(|| rows(&seen.member_list, access.cluster()));
     }
@@ -68,7 +71,7 @@ pub fn rows(member_list: &MemberList, cluster: &str) -> Value {
         .unwrap_or_default()
 }
 
-fn sheet(
+fn member_table(
     member_list: &MemberList,
     cluster: &str,
     extended: bool,
@@ -133,9 +136,9 @@ fn cells(label: &str, member: &ListedMember, ports: bool) -> Vec<Cell> {
         (Some(host), _) => host.clone(),
         (None, _) => String::new(),
     };
-    let (receive, replay) = places(member);
-    let (receive_lsn, receive_lag) = place_cells(receive);
-    let (replay_lsn, replay_lag) = place_cells(replay);
+    let (receive, replay) = positions(member);
+    let (receive_lsn, receive_lag) = position_cells(receive);
+    let (replay_lsn, replay_lag) = position_cells(replay);
     vec![
         Cell::text(label),
         Cell::text(host),
@@ -150,7 +153,7 @@ fn cells(label: &str, member: &ListedMember, ports: bool) -> Vec<Cell> {
 }
 
 /// Members with old versions publish only one position. Show it in the matching column.
-fn places(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) {
+fn positions(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) {
     let unknown = Some(&LsnAndLag(None));
     match &member.wal.position {
         Some(position @ LsnAndLag(Some(_)))
@@ -166,7 +169,7 @@ fn places(member: &ListedMember) -> (Option<&LsnAndLag>, Option<&LsnAndLag>) {
     }
 }
 
-fn place_cells(place: Option<&LsnAndLag>) -> (Cell, Cell) {
+fn position_cells(place: Option<&LsnAndLag>) -> (Cell, Cell) {
     match place {
         None => (Cell::Empty, Cell::Empty),
         Some(LsnAndLag(None)) => (Cell::text("unknown"), Cell::Empty),
@@ -219,11 +222,11 @@ fn flat(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
 
 /// Sorts the members as a tree: the leader first, and each member below its replication source.
 fn tree(members: &[ListedMember]) -> Vec<(String, &ListedMember)> {
-    let leader = members.iter().find(|member| member.leads());
+    let leader = members.iter().find(|member| member.is_leader());
     let replicas: BTreeSet<&str> =
-        members.iter().filter(|member| !member.leads()).map(|member| member.name.as_str()).collect();
+        members.iter().filter(|member| !member.is_leader()).map(|member| member.name.as_str()).collect();
     let mut below: BTreeMap<Option<&str>, Vec<&ListedMember>> = BTreeMap::new();
-    for member in members.iter().filter(|member| !member.leads()) {
+    for member in members.iter().filter(|member| !member.is_leader()) {
         let source = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
         let source = source.filter(|source| *source != member.name && replicas.contains(source));
         below.entry(source.or(leader.map(|leader| leader.name.as_str()))).or_default().push(member);

@@ -18,11 +18,11 @@ use crate::output::prompt::{note, say};
 use crate::output::{OutputFormat, prompt, time};
 
 /// Timeout of a request.
-const SOON: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval for checking the progress of a copy.
 const CLONE_PAUSE: Duration = Duration::from_secs(1);
 /// How long a member may fail to answer while it copies.
-const SILENCE: Duration = Duration::from_secs(300);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Counts the members on which a request failed.
 pub struct FailureCount {
@@ -123,12 +123,12 @@ pub async fn reload(
     role: RoleArg,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let chosen = choose(access, &seen, &members.members, role)?;
-    select::agreed(&chosen, force.force, "reload")?;
+    select::confirm(&chosen, force.force, "reload")?;
     let mut tally = FailureCount::new("reload");
     for member in chosen {
-        let answer = ask_member(access, member, Method::POST, "reload", None, SOON).await;
+        let answer = ask_member(access, member, Method::POST, "reload", None, REQUEST_TIMEOUT).await;
         let name = &member.name;
         let done = match &answer {
             Ok(MemberResponse { code: 200, .. }) => {
@@ -159,7 +159,7 @@ pub async fn reinit(
     wait: bool,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let mut names = members.members.clone();
     if names.is_empty() {
         let replicas = choose(access, &seen, &[], RoleArg::Replica)?;
@@ -176,7 +176,7 @@ pub async fn reinit(
     } else {
         choose(access, &seen, &names, RoleArg::Replica)?
     };
-    select::agreed(&chosen, force.force, "reinitialize")?;
+    select::confirm(&chosen, force.force, "reinitialize")?;
     let mut tally = FailureCount::new("reinitialize");
     let mut started = Vec::new();
     for member in chosen {
@@ -200,11 +200,12 @@ async fn start_clone(
 ) -> anyhow::Result<bool> {
     let mut body = json!({ "force": force, "from_leader": from_leader });
     loop {
-        let answer = ask_member(access, member, Method::POST, "reinitialize", Some(&body), SOON).await;
+        let answer =
+            ask_member(access, member, Method::POST, "reinitialize", Some(&body), REQUEST_TIMEOUT).await;
         let accepted = report("reinitialize", member, &answer, false)?;
         let busy = matches!(&answer, Ok(answer) if answer.body.trim_end().ends_with(" already in progress"));
         let again = !accepted && busy && body.get("force") == Some(&Value::Bool(false));
-        if !again || !prompt::further("Do you want to cancel it and reinitialize anyway?")? {
+        if !again || !prompt::confirm_further("Do you want to cancel it and reinitialize anyway?")? {
             return Ok(accepted);
         }
         body = json!({ "force": true, "from_leader": from_leader });
@@ -228,7 +229,7 @@ async fn await_clones(
         tokio::time::sleep(CLONE_PAUSE).await;
         let mut still = Vec::new();
         for member in left {
-            let answer = ask_member(access, member, Method::GET, "patroni", None, SOON).await;
+            let answer = ask_member(access, member, Method::GET, "patroni", None, REQUEST_TIMEOUT).await;
             let body = answer.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok());
             let word = |path: &str| body.as_ref()?.pointer(path)?.as_str();
             let (heard, far) = told.entry(&member.name).or_insert_with(|| (Moment::now(), String::new()));
@@ -237,11 +238,11 @@ async fn await_clones(
             }
             match (word("/state"), word("/patroni/copy_failed")) {
                 // The member may be restarting, so keep waiting.
-                (None, _) if Moment::now().since(*heard) > SILENCE => {
+                (None, _) if Moment::now().since(*heard) > SILENCE_TIMEOUT => {
                     say(format!(
                         "{} has not answered for {} minutes: look at its log",
                         member.name,
-                        SILENCE.as_secs() / 60
+                        SILENCE_TIMEOUT.as_secs() / 60
                     ))?;
                     tally.fail();
                 }
@@ -275,16 +276,16 @@ pub async fn flush_restart(
     role: RoleArg,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let chosen = choose(access, &seen, names, role)?;
-    select::agreed(&chosen, force.force, "flush")?;
+    select::confirm(&chosen, force.force, "flush")?;
     let mut tally = FailureCount::new("flush");
     for member in chosen {
         if member.restart.scheduled.is_none() {
             say(format!("No scheduled restart for member {}", member.name))?;
             continue;
         }
-        let answer = ask_member(access, member, Method::DELETE, "restart", None, SOON).await;
+        let answer = ask_member(access, member, Method::DELETE, "restart", None, REQUEST_TIMEOUT).await;
         tally.count(report("flush scheduled restart", member, &answer, false)?);
     }
     tally.end()
@@ -295,10 +296,10 @@ pub async fn flush_restart(
 /// # Errors
 /// If the switchover could not be cancelled.
 pub async fn flush_switchover(access: &ClusterAccess) -> anyhow::Result<()> {
-    let seen = access.look().await?;
-    let Some(revision) = seen.wish_revision()? else { return say("No pending scheduled switchover") };
+    let seen = access.read_state().await?;
+    let Some(revision) = seen.failover_revision()? else { return say("No pending scheduled switchover") };
     for member in leader_first(&seen) {
-        match ask_member(access, member, Method::DELETE, "switchover", None, SOON).await {
+        match ask_member(access, member, Method::DELETE, "switchover", None, REQUEST_TIMEOUT).await {
             Ok(MemberResponse { code: 200, body }) => return say(format!("Success: {body}")),
             Ok(MemberResponse { code: 404, body }) => bail!("{body}"),
             Ok(answer) => {
@@ -310,7 +311,7 @@ pub async fn flush_switchover(access: &ClusterAccess) -> anyhow::Result<()> {
     }
     let (stamp, cluster) = (time::stamp(true), access.cluster());
     say(format!("{stamp} Could not find any accessible member of cluster {cluster}, falling back to DCS"))?;
-    access.clear_wish(revision).await?;
+    access.clear_failover(revision).await?;
     say("Success: scheduled switchover deleted")
 }
 
@@ -322,13 +323,13 @@ pub async fn handover(access: &ClusterAccess, members: &MembersArgs, force: &For
     if members.members.is_empty() {
         bail!("name the members whose daemon shall stop: matriarchctl handover CLUSTER MEMBER");
     }
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let chosen = choose(access, &seen, &members.members, RoleArg::Any)?;
-    select::agreed(&chosen, force.force, "stop the daemon of")?;
+    select::confirm(&chosen, force.force, "stop the daemon of")?;
     let mut tally = FailureCount::new("handover");
     for member in chosen {
-        let work = ask_member(access, member, Method::POST, "matriarch/handover", None, SOON);
-        let answer = progress::shown(access, work).await;
+        let work = ask_member(access, member, Method::POST, "matriarch/handover", None, REQUEST_TIMEOUT);
+        let answer = progress::with_progress(access, work).await;
         let done = match &answer {
             Ok(MemberResponse { code: 501 | 404, .. }) => {
                 say(format!("Failed: member {} does not run matriarch", member.name)).map(|()| false)

@@ -15,7 +15,7 @@ use crate::output::prompt::say;
 /// # Errors
 /// If nothing was changed, or with `--wait`, if a member did not react in time.
 pub async fn set(access: &ClusterAccess, on: bool, wanted: &PauseArgs) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     if seen.modes.pause == on {
         bail!("Cluster is {} paused", if on { "already" } else { "not" });
     }
@@ -37,7 +37,7 @@ async fn wait(access: &ClusterAccess, on: bool, seen: &ClusterSnapshot) -> anyho
         late.map(|(name, _)| name.to_string()).collect()
     };
     let limit = seen.loop_wait + Duration::from_secs(1);
-    if access.until(limit, |view| behind(view).is_empty()).await?.is_some() {
+    if access.wait_until(limit, |view| behind(view).is_empty()).await?.is_some() {
         return done(on);
     }
     let names = behind(&access.view().await?);

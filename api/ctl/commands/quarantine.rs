@@ -19,7 +19,7 @@ use crate::output::prompt::{confirm, note, say};
 use crate::output::{Cell, OutputFormat, OutputTable, report};
 
 /// Timeout of a member. It is long, because calculating the size of an entry takes time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to do with the quarantine.
 #[derive(Debug, Subcommand)]
@@ -80,13 +80,13 @@ pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> any
         }
         QuarantineCommand::Show { cluster, member, entry } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
-            let seen = access.look().await?;
+            let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             show(&access, member, entry).await
         }
         QuarantineCommand::Restore { cluster, member, entry, force } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
-            let seen = access.look().await?;
+            let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             let question = format!("Shall {entry} take the place of the data directory of {}?", member.name);
             if !force.force && !confirm(&question)? {
@@ -96,7 +96,7 @@ pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> any
         }
         QuarantineCommand::Purge { cluster, member, entry, reason } => {
             let access = ClusterAccess::open(settings, Some(cluster)).await?;
-            let seen = access.look().await?;
+            let seen = access.read_state().await?;
             let member = select::one(&seen.member_list, access.cluster(), None, Some(member))?;
             approvals::ask(&access, member, &json!({"act": "purge", "object": entry, "reason": reason})).await
         }
@@ -104,7 +104,7 @@ pub async fn quarantine(settings: &CtlSettings, verb: &QuarantineCommand) -> any
 }
 
 async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let mut tally = FailureCount::new("asking for the quarantine");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
@@ -136,12 +136,12 @@ async fn show(access: &ClusterAccess, member: &ListedMember, entry: &str) -> any
         bail!("the quarantine of {} has no entry {entry:?}: see matriarchctl quarantine list", member.name);
     };
     let text = format!("member: {}\n{}", member.name, config::yaml(&told).trim_end());
-    report::tell(|| told.clone(), text)
+    report::result(|| told.clone(), text)
 }
 
 async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
     let (url, body) = (select::api_url(member)?, json!({"entry": entry}));
-    let answer = access.rest().ask(url, Method::POST, "reinitialize", Some(&body), PATIENCE).await?;
+    let answer = access.rest().ask(url, Method::POST, "reinitialize", Some(&body), TIMEOUT).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", member.name);
     }
@@ -161,7 +161,7 @@ pub async fn ask(
     endpoint: &str,
 ) -> anyhow::Result<Option<Value>> {
     let url = select::api_url(member)?;
-    let answer = access.rest().ask(url, Method::GET, endpoint, None, PATIENCE).await?;
+    let answer = access.rest().ask(url, Method::GET, endpoint, None, TIMEOUT).await?;
     match answer.code {
         200 => serde_json::from_str(&answer.body).map(Some).context("it answered no JSON"),
         404 => Ok(None),

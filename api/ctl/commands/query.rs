@@ -19,7 +19,7 @@ use crate::output::time;
 use crate::output::{Cell, OutputTable};
 
 /// Timeout for opening a connection.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the SQL once, or repeatedly with `--watch`.
 ///
@@ -74,7 +74,7 @@ impl QuerySession {
         wanted: &QueryArgs,
         password: Option<&str>,
     ) -> anyhow::Result<Self> {
-        let seen = access.look().await?;
+        let seen = access.read_state().await?;
         let role = wanted.member_choice.role;
         let member =
             select::one(&seen.member_list, access.cluster(), role, wanted.member_choice.member.as_deref())?;
@@ -92,7 +92,7 @@ impl QuerySession {
             .user(&user)
             .dbname(&dbname)
             .application_name("matriarchctl")
-            .connect_timeout(CONNECT);
+            .connect_timeout(CONNECT_TIMEOUT);
         let (mode, files) = tls(variable("PGSSLMODE").as_deref())?;
         settings.ssl_mode(mode);
         let tls = MakeRustlsConnect::new(api::tls::client(&files)?);
@@ -101,7 +101,7 @@ impl QuerySession {
             settings.password(password);
         }
         let failed = || format!("No connection to member {} is available", member.name);
-        let (client, connection) = settings.connect(tls).await.map_err(told).with_context(failed)?;
+        let (client, connection) = settings.connect(tls).await.map_err(error_text).with_context(failed)?;
         let mut task = tokio::task::JoinSet::new();
         task.spawn(async move {
             // Ignore the result, because the client's calls return the same error.
@@ -119,8 +119,9 @@ impl QuerySession {
             Some(RoleArg::Primary) => false,
             Some(RoleArg::Replica | RoleArg::Standby | RoleArg::StandbyLeader) => true,
         };
-        let row = self.client.query_one("SELECT pg_catalog.pg_is_in_recovery()", &[]).await.map_err(told)?;
-        let recovers: bool = row.try_get(0).map_err(told)?;
+        let row =
+            self.client.query_one("SELECT pg_catalog.pg_is_in_recovery()", &[]).await.map_err(error_text)?;
+        let recovers: bool = row.try_get(0).map_err(error_text)?;
         if recovers == wants_recovery {
             return Ok(());
         }
@@ -136,7 +137,7 @@ impl QuerySession {
             Err(_) => Vec::new(),
         };
         let mut sheet = OutputTable::default();
-        let answers = self.client.simple_query(sql).await.map_err(told);
+        let answers = self.client.simple_query(sql).await.map_err(error_text);
         for answer in answers.with_context(|| format!("{} refused the SQL", self.member))? {
             match answer {
                 SimpleQueryMessage::RowDescription(columns) => {
@@ -190,7 +191,7 @@ fn cell(text: &str, kind: Option<&Type>) -> Cell {
 }
 
 /// Formats an error of PostgreSQL with its code in one line.
-fn told(error: tokio_postgres::Error) -> anyhow::Error {
+fn error_text(error: tokio_postgres::Error) -> anyhow::Error {
     match error.as_db_error() {
         Some(answer) => anyhow::anyhow!("{} (SQLSTATE {})", answer.message(), answer.code().code()),
         None => anyhow::Error::new(error),

@@ -11,10 +11,10 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::members::MemberList;
 use crate::commands::list_rows;
 use crate::output::OutputFormat;
-use crate::output::prompt::{insist, say};
+use crate::output::prompt::{ask_always, say};
 
 /// Timeout for checking if a member is running.
-const MEMBER: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints the members, asks for confirmation, and deletes all keys of the cluster.
 ///
@@ -32,25 +32,25 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
     }
     let member_list = MemberList::from_view(&view);
     list_rows::show(&member_list, cluster, format)?;
-    let alive = alive(access, &member_list).await;
+    let alive = running_members(access, &member_list).await;
     if !alive.is_empty() {
         bail!(
             "{} of {cluster} would write the records again at once: stop the daemon there first, and nothing was removed",
             alive.join(", ")
         );
     }
-    if insist("Please confirm the cluster name to remove")? != cluster {
+    if ask_always("Please confirm the cluster name to remove")? != cluster {
         bail!("Cluster names specified do not match: nothing was removed");
     }
     let message = "Yes I am aware";
     let question =
         format!("You are about to remove all information in DCS for {cluster}, please type: \"{message}\"");
-    if insist(&question)? != message {
+    if ask_always(&question)? != message {
         bail!("You did not exactly type \"{message}\": nothing was removed");
     }
     if let Some(leader) = &view.leader {
         let question = "This cluster currently is healthy. Please specify the leader name to continue";
-        if insist(question)? != leader.name.as_str() {
+        if ask_always(question)? != leader.name.as_str() {
             bail!("You did not specify the current leader of the cluster: nothing was removed");
         }
     }
@@ -59,10 +59,10 @@ pub async fn remove(access: &ClusterAccess, format: OutputFormat) -> anyhow::Res
 }
 
 /// Returns the members whose daemon answers.
-async fn alive(access: &ClusterAccess, member_list: &MemberList) -> Vec<String> {
+async fn running_members(access: &ClusterAccess, member_list: &MemberList) -> Vec<String> {
     let asked = member_list.members.iter().map(|member| async {
         let url = member.api_url.as_deref()?;
-        let answer = access.rest().ask(url, Method::GET, "liveness", None, MEMBER).await;
+        let answer = access.rest().ask(url, Method::GET, "liveness", None, MEMBER_TIMEOUT).await;
         answer.is_ok().then(|| member.name.clone())
     });
     join_all(asked).await.into_iter().flatten().collect()

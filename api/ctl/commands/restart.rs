@@ -15,11 +15,11 @@ use crate::output::prompt::{note, say};
 use crate::output::{prompt, time};
 
 /// Timeout of a request.
-const SOON: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a restart. The member answers after the restart.
-const RESTART: Duration = Duration::from_secs(3600);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout of a switchover, and of each wait for a member that was restarted.
-const HANDOVER: Duration = Duration::from_secs(90);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Parameters that a replica must not have below the primary's value.
 const LIMITS: [&str; 5] = [
@@ -36,7 +36,7 @@ const LIMITS: [&str; 5] = [
 /// If a member was not restarted.
 pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Result<()> {
     let force = wanted.force.force;
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let mut members = choose(access, &seen, &wanted.members.members, wanted.role)?;
     let scheduled = match &wanted.scheduled {
         None if !force => {
@@ -56,9 +56,9 @@ pub async fn restart(access: &ClusterAccess, wanted: &RestartArgs) -> anyhow::Re
         let chosen = any_index(members.len());
         members = members.into_iter().skip(chosen).take(1).collect();
     }
-    let leader_first = members.iter().any(|member| member.leads() && lowers_a_limit(member));
+    let leader_first = members.iter().any(|member| member.is_leader() && lowers_a_limit(member));
     // Otherwise the leader is last, because then the others are ready to take its place.
-    members.sort_by_key(|member| member.leads() != leader_first);
+    members.sort_by_key(|member| member.is_leader() != leader_first);
     let mut content = Map::new();
     agree_to_restart(&members, wanted, at.as_deref())?;
     let version = match &wanted.pg_version {
@@ -106,10 +106,10 @@ fn streams(member: &ListedMember) -> bool {
     member.state == "streaming"
 }
 
-/// Waits until the members are as wanted, at most [`HANDOVER`]. Returns false if they are not.
+/// Waits until the members are as wanted, at most [`SWITCHOVER_TIMEOUT`]. Returns false if they are not.
 async fn wait(access: &ClusterAccess, wanted: impl Fn(&MemberList) -> bool) -> anyhow::Result<bool> {
-    let found = access.until(HANDOVER, |view| wanted(&MemberList::from_view(view)));
-    Ok(progress::shown(access, found).await?.is_some())
+    let found = access.wait_until(SWITCHOVER_TIMEOUT, |view| wanted(&MemberList::from_view(view)));
+    Ok(progress::with_progress(access, found).await?.is_some())
 }
 
 /// Lets another member lead, so that clients can write during the restart. This also restarts
@@ -117,15 +117,15 @@ async fn wait(access: &ClusterAccess, wanted: impl Fn(&MemberList) -> bool) -> a
 async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Result<bool> {
     let name = &leader.name;
     // The replicas have just been restarted. If none is ready in time, the switchover says why.
-    let synchronous = access.look().await?.modes.synchronous;
+    let synchronous = access.read_state().await?.modes.synchronous;
     wait(access, |member_list| {
         let may_lead = |member: &ListedMember| !synchronous || member.role.ends_with("_standby");
         member_list.members.iter().any(|member| streams(member) && may_lead(member))
     })
     .await?;
     let body = json!({ "leader": name });
-    let work = ask_member(access, leader, Method::POST, "switchover", Some(&body), HANDOVER);
-    let answer = progress::shown(access, work).await?;
+    let work = ask_member(access, leader, Method::POST, "switchover", Some(&body), SWITCHOVER_TIMEOUT);
+    let answer = progress::with_progress(access, work).await?;
     let text = answer.body.trim();
     if answer.code == 412 || text.ends_with("failed") {
         note(format!("{name} stays the leader during its restart: {text}"));
@@ -140,12 +140,12 @@ async fn hand_over(access: &ClusterAccess, leader: &ListedMember) -> anyhow::Res
     say(format!("{}, before {name} is restarted", answer.body.trim()))?;
     let follows = |member_list: &MemberList| {
         let runs = |member: &ListedMember| {
-            !member.leads() && matches!(member.state.as_str(), "streaming" | "running")
+            !member.is_leader() && matches!(member.state.as_str(), "streaming" | "running")
         };
         member_list.leader().is_some() && member_list.member(name).is_some_and(runs)
     };
     if !wait(access, follows).await? {
-        bail!("{name} does not run as a replica after {HANDOVER:?}: look at matriarchctl why");
+        bail!("{name} does not run as a replica after {SWITCHOVER_TIMEOUT:?}: look at matriarchctl why");
     }
     Ok(true)
 }
@@ -160,17 +160,17 @@ async fn restart_each(
     let mut tally = FailureCount::new("restart");
     let mut left = members.iter();
     while let Some(member) = left.next() {
-        if hands_over && member.leads() && hand_over(access, member).await? {
+        if hands_over && member.is_leader() && hand_over(access, member).await? {
             say(format!("Success: restart on member {}", member.name))?;
             tally.count(true);
             continue;
         }
         if replace && member.restart.scheduled.is_some() {
-            let answer = ask_member(access, member, Method::DELETE, "restart", None, SOON).await;
+            let answer = ask_member(access, member, Method::DELETE, "restart", None, REQUEST_TIMEOUT).await;
             report("flush scheduled restart", member, &answer, true)?;
         }
-        let work = ask_member(access, member, Method::POST, "restart", Some(&content), RESTART);
-        let answer = progress::shown(access, work).await;
+        let work = ask_member(access, member, Method::POST, "restart", Some(&content), RESTART_TIMEOUT);
+        let answer = progress::with_progress(access, work).await;
         let name = &member.name;
         let done = match &answer {
             Ok(MemberResponse { code: 200, .. }) => {
@@ -191,9 +191,11 @@ async fn restart_each(
         let done = done?;
         tally.count(done);
         // One replica at a time, so that the others can replace the leader.
-        let must_stream = done && hands_over && !member.leads();
+        let must_stream = done && hands_over && !member.is_leader();
         if must_stream && !wait(access, |member_list| member_list.member(name).is_none_or(streams)).await? {
-            bail!("stopped at {name}, which does not stream after {HANDOVER:?}: look at matriarchctl why");
+            bail!(
+                "stopped at {name}, which does not stream after {SWITCHOVER_TIMEOUT:?}: look at matriarchctl why"
+            );
         }
         let names: Vec<&str> = left.clone().map(|member| member.name.as_str()).collect();
         // If a restart is already scheduled there, continue with the next member.
@@ -210,7 +212,7 @@ async fn restart_each(
 }
 
 fn agree_to_restart(members: &[&ListedMember], wanted: &RestartArgs, at: Option<&str>) -> anyhow::Result<()> {
-    let Some(at) = at else { return select::agreed(members, wanted.force.force, "restart") };
+    let Some(at) = at else { return select::confirm(members, wanted.force.force, "restart") };
     let question = if wanted.pending {
         "The nodes needing a restart will be identified at the scheduled time, and might be different from the \
          ones showing pending restart right now. Is this fine?"

@@ -13,26 +13,26 @@ use serde_json::json;
 
 use crate::cli::RestoreArgs;
 use crate::cluster::{ClusterAccess, members, progress, select};
-use crate::commands::backup::{self, LONGEST, PAUSE, PercentReport};
+use crate::commands::backup::{self, POLL_INTERVAL, PercentReport, WORK_TIMEOUT};
 use crate::commands::maintenance::ask_member;
 use crate::output::prompt::{confirm, note, say};
 use crate::output::{report, time};
 
 /// Time limit for the exchange of the data. The leader answers after its Postgres has started.
-const EXCHANGE: Duration = Duration::from_secs(3600);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time limit for the promotion after that.
-const PROMOTION: Duration = Duration::from_secs(600);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time to wait for the first replica after that. The rewind of a large one takes longer.
-const FOLLOWING: Duration = Duration::from_secs(30);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one answer.
-const ANSWER: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `restore`.
 ///
 /// # Errors
 /// If there is no leader, or a check refuses. Then the cluster goes on with its present data.
 pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     if !wanted.accept && !wanted.undo {
         return make_copy(access, leader, wanted).await;
@@ -56,18 +56,18 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
     }
     let work = if wanted.accept { "accept" } else { "undo" };
     let body = json!({"work": work});
-    let asked = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE);
-    let answer = progress::shown(access, asked).await?;
+    let asked = ask_member(access, leader, Method::POST, "backups", Some(&body), EXCHANGE_TIMEOUT);
+    let answer = progress::with_progress(access, asked).await?;
     if answer.code != 200 {
         bail!("{} answered {answer}", leader.name);
     }
-    tokio::time::timeout(PROMOTION, promoted(access, leader))
+    tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(access, leader))
         .await
         .with_context(|| format!("{} does not take writes yet: see matriarchctl why", leader.name))?;
     say(format!("{} is the primary again.", leader.name))?;
     if seen.member_list.members.len() > 1 {
         note("waiting for a replica: until one has the restored data, there is no automatic failover");
-        match tokio::time::timeout(FOLLOWING, first_replica(access)).await {
+        match tokio::time::timeout(REPLICA_TIMEOUT, wait_for_replica(access)).await {
             Ok(name) => say(format!("{name} follows it. For the other members, see matriarchctl list"))?,
             Err(_) => say(
                 "No replica has the restored data yet. Until then there is no automatic failover, and synchronous \
@@ -83,17 +83,17 @@ pub async fn restore(access: &ClusterAccess, wanted: &RestoreArgs) -> anyhow::Re
 }
 
 /// Waits until the member takes writes.
-async fn promoted(access: &ClusterAccess, leader: &members::ListedMember) {
-    while !ask_member(access, leader, Method::GET, "primary", None, ANSWER)
+async fn wait_for_promotion(access: &ClusterAccess, leader: &members::ListedMember) {
+    while !ask_member(access, leader, Method::GET, "primary", None, ANSWER_TIMEOUT)
         .await
         .is_ok_and(|answer| answer.code == 200)
     {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until a replica streams the restored data. Returns its name.
-async fn first_replica(access: &ClusterAccess) -> String {
+async fn wait_for_replica(access: &ClusterAccess) -> String {
     loop {
         if let Ok(view) = access.view().await
             && let Some(restore) = &view.last_restore
@@ -104,7 +104,7 @@ async fn first_replica(access: &ClusterAccess) -> String {
         {
             return name.to_string();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -117,7 +117,7 @@ async fn readable_copy(
     if let Some(copy) = copy {
         return Ok(copy);
     }
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let copies = backup::copies(access, &seen.member_list).await;
     match copies.iter().find(|(_, copy)| copy.socket.is_some()) {
         Some((member, _)) => bail!(
@@ -167,11 +167,12 @@ async fn make_copy(
             if copy.socket.is_some() {
                 return Ok(copy);
             }
-            report.tell(copy.since, copy.percent);
-            tokio::time::sleep(PAUSE).await;
+            report.print_progress(copy.since, copy.percent);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let copy = tokio::time::timeout(LONGEST, ready).await.context("the restore takes more than a day")??;
+    let copy =
+        tokio::time::timeout(WORK_TIMEOUT, ready).await.context("the restore takes more than a day")??;
     report::note_result(|| json!(copy));
     let socket = copy.socket.unwrap_or_default();
     say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;

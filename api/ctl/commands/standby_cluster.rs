@@ -150,11 +150,11 @@ async fn change(
     patch_config::send(access, &seen, "standby_cluster", &source, &format!("{stem}e {cluster} cluster"))
         .await?;
     let limit = seen.loop_wait * ROUNDS;
-    let reached = access.until(limit, |view| way.is_done(view, leader));
-    let reached = progress::shown(access, reached).await.with_context(|| way.advice())?;
+    let reached = access.wait_until(limit, |view| way.is_done(view, leader));
+    let reached = progress::with_progress(access, reached).await.with_context(|| way.advice())?;
     if reached.is_none() {
         bail!("cluster {cluster} is not {stem}ed after {} seconds: {}", limit.as_secs(), way.advice());
     }
     say(format!("{} cluster is successfully {stem}ed", time::stamp(false)))?;
-    switchover::table(access, &access.look().await?)
+    switchover::table(access, &access.read_state().await?)
 }

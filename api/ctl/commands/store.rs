@@ -10,7 +10,7 @@ use dcs::{ClusterKeys, Dcs, StoreError, StoreMember};
 
 use crate::cli::ForceArg;
 use crate::cluster::settings::CtlSettings;
-use crate::cluster::{ClusterAccess, STORE};
+use crate::cluster::{ClusterAccess, STORE_TIMEOUT};
 use crate::commands::store_backup;
 use crate::output::prompt::{confirm, note, say};
 use crate::output::{Cell, OutputFormat, OutputTable};
@@ -87,11 +87,11 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
     }
     // The store's members do not belong to a cluster, so any cluster name works.
     let keys = ClusterKeys::new(&settings.namespace, settings.scope.as_deref().unwrap_or_default());
-    let dcs = Dcs::connect(embedded, keys, STORE).await?;
+    let dcs = Dcs::connect(embedded, keys, STORE_TIMEOUT).await?;
     let unread = || format!("the embedded store cannot be read at {}", embedded.place());
     let members = dcs.store_members().await.with_context(unread)?;
     match verb {
-        StoreCommand::Members { format } => say(sheet(&members).write(*format, "\t")),
+        StoreCommand::Members { format } => say(table(&members).write(*format, "\t")),
         StoreCommand::Add { address } => add(&dcs, &members, address).await,
         StoreCommand::Remove { member, below_quorum, force } => {
             let named = |known: &&StoreMember| &known.address == member || identity(known) == *member;
@@ -157,7 +157,7 @@ async fn add(dcs: &Dcs, members: &[StoreMember], text: &str) -> anyhow::Result<(
         note(format!(
             "{} is a voter that cannot be reached. A node that comes back at another address under the same name takes its place by \
              itself; if it is gone for good otherwise, remove it: matriarchctl store remove {}",
-            called(gone),
+            describe(gone),
             gone.address
         ));
     }
@@ -184,18 +184,18 @@ async fn remove(dcs: &Dcs, member: &StoreMember, below_quorum: bool) -> anyhow::
 }
 
 /// If a voter is unreachable for this time, `list` and `why` print a warning.
-const MISSED: Duration = Duration::from_secs(60);
+const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// Prints a warning for each voter that has been unreachable for long, because it still counts for
 /// the quorum.
-pub fn tell_missed(members: &[StoreMember]) {
+pub fn warn_about_silent_voters(members: &[StoreMember]) {
     let voters = members.iter().filter(|member| member.votes).count();
-    for gone in members.iter().filter(|member| member.votes && member.silent >= MISSED) {
+    for gone in members.iter().filter(|member| member.votes && member.silent >= WARN_AFTER) {
         note(format!(
             "{} is a voter of the embedded store and has been silent for {}; {} of {voters} voters are needed. Start it, or if it is \
              gone for good: matriarchctl store remove {}",
-            called(gone),
-            dcs::spoken(&Duration::from_secs(gone.silent.as_secs())),
+            describe(gone),
+            dcs::format_duration(&Duration::from_secs(gone.silent.as_secs())),
             voters / 2 + 1,
             gone.address
         ));
@@ -203,7 +203,7 @@ pub fn tell_missed(members: &[StoreMember]) {
 }
 
 /// Returns a member's address, and its name if it has one.
-fn called(member: &StoreMember) -> String {
+fn describe(member: &StoreMember) -> String {
     match member.name.as_str() {
         "" => member.address.clone(),
         name => format!("{} ({name})", member.address),
@@ -214,7 +214,7 @@ fn identity(member: &StoreMember) -> String {
     format!("{:x}", member.id)
 }
 
-fn sheet(members: &[StoreMember]) -> OutputTable {
+fn table(members: &[StoreMember]) -> OutputTable {
     let row = |member: &StoreMember| {
         let role = match (member.leads, member.votes) {
             (true, _) => "leader",
@@ -224,7 +224,9 @@ fn sheet(members: &[StoreMember]) -> OutputTable {
         let state = match (member.reachable, member.silent.as_secs()) {
             (true, _) => "reachable".to_owned(),
             (false, 0) => "not reachable".to_owned(),
-            (false, seconds) => format!("not reachable for {}", dcs::spoken(&Duration::from_secs(seconds))),
+            (false, seconds) => {
+                format!("not reachable for {}", dcs::format_duration(&Duration::from_secs(seconds)))
+            }
         };
         [member.address.clone(), member.name.clone(), identity(member), role.to_owned(), state]
             .map(Cell::text)

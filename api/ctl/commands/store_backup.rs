@@ -13,16 +13,16 @@ use http::Method;
 use crate::cluster::input_file;
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::CtlSettings;
-use crate::cluster::{ClusterAccess, STORE};
+use crate::cluster::{ClusterAccess, STORE_TIMEOUT};
 use crate::output::prompt::{confirm, note, say};
 use crate::output::report;
 
 /// Timeout for checking if a daemon is running.
-const ALIVE: Duration = Duration::from_secs(1);
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two checks of the leases.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Extra time for the leases: after a change of the Raft leader, their time may start again.
-const LATE: Duration = Duration::from_secs(5);
+const LEASE_MARGIN: Duration = Duration::from_secs(5);
 /// The default ttl in seconds.
 const TTL: u64 = 30;
 
@@ -39,7 +39,7 @@ pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> a
     };
     let dump = dumped.map_err(|error| match error {
         DumpError::Store(error) => {
-            let unread = format!("cluster {} cannot be read at {}", access.cluster(), access.place());
+            let unread = format!("cluster {} cannot be read at {}", access.cluster(), access.store_address());
             anyhow::Error::new(error).context(unread)
         }
         refusal => anyhow::Error::new(refusal),
@@ -47,13 +47,13 @@ pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> a
     if dump.records.is_empty() {
         bail!(
             "the store at {} has no records of cluster {}: there is nothing to write",
-            access.place(),
+            access.store_address(),
             access.cluster()
         );
     }
     let Some(file) = file.filter(|file| *file != Path::new("-")) else {
         let text = dump.text();
-        return report::tell(|| serde_json::from_str(&text).unwrap_or_default(), text.trim_end());
+        return report::result(|| serde_json::from_str(&text).unwrap_or_default(), text.trim_end());
     };
     let unwritten = || format!("{} cannot be written", file.display());
     // Only this user may read the file, because the settings can contain secrets.
@@ -70,7 +70,7 @@ pub async fn dump(settings: &CtlSettings, file: Option<&Path>, close: bool) -> a
     if close {
         note(format!(
             "the store at {} is closed for this cluster: no node can lead there. Load the file into the new store now",
-            access.place()
+            access.store_address()
         ));
     }
     Ok(())
@@ -87,7 +87,7 @@ pub async fn load(settings: &CtlSettings, file: &Path, force: bool) -> anyhow::R
     let Some(scope) = &settings.scope else {
         bail!("which cluster? give a configuration file with scope: NAME (-c FILE)")
     };
-    let dcs = Dcs::connect(store, ClusterKeys::new(&settings.namespace, scope), STORE).await?;
+    let dcs = Dcs::connect(store, ClusterKeys::new(&settings.namespace, scope), STORE_TIMEOUT).await?;
     let question = format!(
         "Are you sure you want to replace the records of cluster {scope} at {} by those of {}, taken {}?",
         store.place(),
@@ -123,19 +123,19 @@ async fn wait_for_leases(settings: &CtlSettings, dcs: &Dcs, leader: String) -> a
     let rest = MemberClient::new(&settings.client)?;
     for member in view.members.values() {
         let Some(url) = &member.api_url else { continue };
-        if rest.ask(url, Method::GET, "liveness", None, ALIVE).await.is_ok() {
+        if rest.ask(url, Method::GET, "liveness", None, DAEMON_TIMEOUT).await.is_ok() {
             return Err(DumpError::Led(leader).into());
         }
     }
     let ttl = view.config.and_then(|config| config.value.get("ttl")?.as_u64()).unwrap_or(TTL);
-    let limit = Duration::from_secs(ttl) + LATE;
+    let limit = Duration::from_secs(ttl) + LEASE_MARGIN;
     note(format!(
         "{leader} held the leader lease when its daemon was stopped: waiting until it has run out, at most {} s",
         limit.as_secs()
     ));
     let end = Moment::now() + limit;
     while Moment::now() < end {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let view = dcs.load().await?;
         // A running daemon that we cannot reach would renew its lease.
         if view.leader.is_none() && view.members.is_empty() {

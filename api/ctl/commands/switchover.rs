@@ -96,19 +96,23 @@ pub async fn switchover(access: &ClusterAccess, wanted: &SwitchoverArgs) -> anyh
         bail!("Can't schedule switchover in the paused state: run matriarchctl resume first");
     }
     let wish = HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, at };
-    fulfil(access, &seen, &wish, force).await
+    execute(access, &seen, &wish, force).await
 }
 
 /// Makes `candidate` the leader now, without questions. Returns the answer of the leader.
 ///
 /// # Errors
 /// If it was refused or failed, or if the leader does not answer.
-pub async fn at_once(access: &ClusterAccess, leader: &str, candidate: &str) -> anyhow::Result<String> {
-    let seen = access.look().await?;
+pub async fn without_questions(
+    access: &ClusterAccess,
+    leader: &str,
+    candidate: &str,
+) -> anyhow::Result<String> {
+    let seen = access.read_state().await?;
     let url = select::api_url(select::one(&seen.member_list, access.cluster(), None, Some(leader))?)?;
     let (leader, candidate) = (Some(leader.to_owned()), Some(candidate.to_owned()));
     let wish = HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, at: None };
-    conclude(wish.kind, &request(access, &seen, &wish, url).await?)
+    accepted_text(wish.kind, &request(access, &seen, &wish, url).await?)
 }
 
 /// `failover`.
@@ -144,7 +148,7 @@ pub async fn failover(
     }
     let wish =
         HandoverPlan { kind: HandoverKind::Failover, leader: None, candidate: Some(candidate), at: None };
-    fulfil(access, &seen, &wish, force).await
+    execute(access, &seen, &wish, force).await
 }
 
 /// Describes how much data a failover to this member could lose, according to the published
@@ -171,7 +175,7 @@ fn loss(seen: &ClusterSnapshot, candidate: &ListedMember) -> Option<String> {
 /// # Errors
 /// If the cluster cannot be read.
 pub async fn show(access: &ClusterAccess) -> anyhow::Result<ClusterSnapshot> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     if !report::is_on() {
         say("Current cluster topology")?;
     }
@@ -198,7 +202,7 @@ fn candidate(
         .member_list
         .members
         .iter()
-        .filter(|member| !member.leads() && !is_barred(member))
+        .filter(|member| !member.is_leader() && !has_nofailover(member))
         .map(|member| member.name.as_str())
         .collect();
     if names.is_empty() {
@@ -226,7 +230,7 @@ fn candidate(
         return Ok(Some(name));
     }
     match seen.member_list.member(&name) {
-        Some(member) if member.leads() => {
+        Some(member) if member.is_leader() => {
             bail!("Member {name} is already the leader of cluster {}", access.cluster())
         }
         Some(_) => bail!("Member {name} is tagged as nofailover: choose one of {}", names.join(", ")),
@@ -235,7 +239,7 @@ fn candidate(
 }
 
 /// True if the member's tags do not allow it to become leader, as in Patroni.
-fn is_barred(member: &ListedMember) -> bool {
+fn has_nofailover(member: &ListedMember) -> bool {
     let tag = |name: &str| member.tags.get(name);
     let is_on = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
     match tag("nofailover") {
@@ -244,7 +248,7 @@ fn is_barred(member: &ListedMember) -> bool {
     }
 }
 
-async fn fulfil(
+async fn execute(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
     wish: &HandoverPlan,
@@ -272,7 +276,7 @@ async fn fulfil(
         None => bail!("No member can be asked to {}", wish.kind.text()),
     };
     match answered {
-        Ok(answer) => say(format!("{} {}", time::stamp(true), conclude(wish.kind, &answer)?))?,
+        Ok(answer) => say(format!("{} {}", time::stamp(true), accepted_text(wish.kind, &answer)?))?,
         Err(error) => {
             note(format!("{error:#}"));
             let (stamp, kind) = (time::stamp(true), wish.kind.text());
@@ -280,7 +284,7 @@ async fn fulfil(
             through_store(access, seen, wish).await?;
         }
     }
-    table(access, &access.look().await?)
+    table(access, &access.read_state().await?)
 }
 
 async fn request(
@@ -290,23 +294,24 @@ async fn request(
     url: &str,
 ) -> anyhow::Result<MemberResponse> {
     let body = wish.body();
-    let patience = patience(seen) + Duration::from_secs(10);
-    let ask = |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), patience);
-    let answer = progress::shown(access, ask(wish.kind.text())).await?;
+    let time_limit = result_timeout(seen) + Duration::from_secs(10);
+    let ask =
+        |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), time_limit);
+    let answer = progress::with_progress(access, ask(wish.kind.text())).await?;
     let old = answer.code == 501 && answer.body.contains("Server does not support this operation");
     if old && wish.kind == HandoverKind::Switchover {
-        return Ok(progress::shown(access, ask("failover")).await?);
+        return Ok(progress::with_progress(access, ask("failover")).await?);
     }
     Ok(answer)
 }
 
 /// The maximum time until the members decide.
-fn patience(seen: &ClusterSnapshot) -> Duration {
+fn result_timeout(seen: &ClusterSnapshot) -> Duration {
     2 * seen.loop_wait.max(Duration::from_secs(10))
 }
 
 /// Returns the text of the answer if the request was accepted.
-fn conclude(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<String> {
+fn accepted_text(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<String> {
     let (code, text) = (answer.code, answer.body.trim());
     if matches!(code, 200 | 202) {
         return Ok(text.to_owned());
@@ -330,17 +335,17 @@ async fn through_store(
     wish: &HandoverPlan,
 ) -> anyhow::Result<()> {
     let leader = wish.leader.as_deref();
-    access.wish(leader, wish.candidate.as_deref(), wish.at.as_deref()).await?;
+    access.request_failover(leader, wish.candidate.as_deref(), wish.at.as_deref()).await?;
     let title = wish.kind.titled();
     if wish.at.is_some() {
         return say(format!("{} {title} scheduled", time::stamp(true)));
     }
     let before = seen.member_list.leader().map(|leader| leader.name.clone());
-    let decided = access.until(patience(seen), |view| {
+    let decided = access.wait_until(result_timeout(seen), |view| {
         let now = view.leader.as_ref().map(|leader| leader.name.as_str());
         view.failover.is_none() && now.is_some()
     });
-    let gone = progress::shown(access, decided).await?;
+    let gone = progress::with_progress(access, decided).await?;
     let Some(view) = gone else {
         bail!(
             "{title} was requested through the store but is not decided yet: look at matriarchctl list and the members' logs"

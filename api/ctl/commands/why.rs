@@ -37,7 +37,7 @@ pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result
     if let Some(since) = since {
         question.push_str(&format!("&since={}", since.strftime("%Y-%m-%dT%H:%M:%S%.fZ")));
     }
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let names: Vec<String> = wanted.member.iter().cloned().collect();
     let mut told: Vec<MemberDecision> = Vec::new();
     let (mut asked, mut silent) = (0, 0);
@@ -118,7 +118,7 @@ fn show_history(mut told: Vec<MemberDecision>, wanted: &WhyArgs, title: String) 
 /// # Errors
 /// If the cluster cannot be read, or no member answers.
 pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputFormat) -> anyhow::Result<()> {
-    let seen = access.look().await?;
+    let seen = access.read_state().await?;
     let names: Vec<String> = only.map(str::to_owned).into_iter().collect();
     let mut rows = Vec::new();
     let mut silent = 0;
@@ -160,7 +160,7 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
         sparse: true,
     };
     say(sheet.write(format, "\t"))?;
-    store::tell_missed(&access.store_members().await);
+    store::warn_about_silent_voters(&access.store_members().await);
     if silent == rows.len() {
         bail!("no member could say why");
     }
@@ -183,7 +183,7 @@ fn reasons(
     let told = [own, obstacles.get(&member.name)];
     let obstacle = match told.into_iter().flatten().find_map(Value::as_str) {
         _ if body.is_none() => SILENT,
-        _ if member.leads() => "",
+        _ if member.is_leader() => "",
         Some(text) => text,
         None if told.iter().any(Option::is_some) => "nothing",
         None => "",

@@ -28,7 +28,7 @@ pub fn keep_notes(keep: bool) -> Vec<String> {
 /// # Errors
 /// If standard output is closed.
 pub fn say(text: impl AsRef<str>) -> anyhow::Result<()> {
-    if report::keeps(text.as_ref()) {
+    if report::keep_line(text.as_ref()) {
         return Ok(());
     }
     writeln!(io::stdout().lock(), "{}", text.as_ref()).context("standard output cannot be written")
@@ -65,7 +65,7 @@ pub fn prompt(question: &str, default: Option<&str>, advice: &str) -> anyhow::Re
 ///
 /// # Errors
 /// If standard input ends.
-pub fn insist(question: &str) -> anyhow::Result<String> {
+pub fn ask_always(question: &str) -> anyhow::Result<String> {
     answer(&format!("{question}: "), TYPE)
 }
 
@@ -81,7 +81,7 @@ pub fn confirm(question: &str) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// If the question cannot be shown or the answer cannot be read.
-pub fn further(question: &str) -> anyhow::Result<bool> {
+pub fn confirm_further(question: &str) -> anyhow::Result<bool> {
     Ok(agrees(question)?.unwrap_or(false))
 }
 

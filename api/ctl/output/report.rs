@@ -51,7 +51,7 @@ pub fn is_on() -> bool {
 }
 
 /// Keeps a line of text. Returns false if the command prints text.
-pub fn keeps(text: &str) -> bool {
+pub fn keep_line(text: &str) -> bool {
     let mut report = report();
     let Some(report) = report.as_mut() else { return false };
     report.messages.extend(text.lines().filter(|line| !line.is_empty()).map(str::to_owned));
@@ -62,7 +62,7 @@ pub fn keeps(text: &str) -> bool {
 ///
 /// # Errors
 /// If standard output is closed.
-pub fn tell(result: impl FnOnce() -> Value, text: impl AsRef<str>) -> anyhow::Result<()> {
+pub fn result(result: impl FnOnce() -> Value, text: impl AsRef<str>) -> anyhow::Result<()> {
     if let Some(report) = report().as_mut() {
         report.result = result();
         return Ok(());

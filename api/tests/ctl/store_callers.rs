@@ -65,7 +65,7 @@ impl StoreWithRest {
 
     /// Writes a record as soon as the store has a leader.
     async fn put(&self, key: &str, value: &str) {
-        let end = Moment::now() + crate::store_fixture::PATIENCE;
+        let end = Moment::now() + crate::store_fixture::TIMEOUT;
         loop {
             match self.members.get(0).put(&format!("/service/batman/{key}"), value).await {
                 Err(StoreError::Unknown(_) | StoreError::Unreachable(_)) if Moment::now() < end => {}
@@ -139,7 +139,7 @@ async fn with_password() -> String {
     (0..2).for_each(|member| members.start(member));
     let mut store = StoreWithRest::new(members).await;
     let (gone, dcs) = (store.members.address(1), store.members.dcs(0));
-    let end = Moment::now() + crate::store_fixture::PATIENCE;
+    let end = Moment::now() + crate::store_fixture::TIMEOUT;
     while dcs.store_members().await.map_or(2, |all| all.len()) > 1 {
         // The answer is lost if the member that answers is removed.
         let removed = dcs.remove_store_member(&gone.to_string(), false).await;

@@ -65,7 +65,7 @@ fn client(login: Option<(&str, &str)>, secret: Option<&str>) -> RestClient {
     let authentication = login.map(|(user, password)| (user.to_owned(), Secret::new(password.to_owned())));
     let client = RestClient::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
     if let Some(secret) = secret {
-        client.show_secret(&Secret::new(secret.to_owned()));
+        client.set_secret(&Secret::new(secret.to_owned()));
     }
     client
 }

@@ -123,12 +123,12 @@ async fn patroni_is_answered_after_a_new_status_query() {
     let (status, watched) = watch::channel(Arc::new(replica(old)));
     let (_seen, seen) = watch::channel(WatchedView::default());
     let (node, _asked) = mpsc::channel(1);
-    let look = Arc::new(Notify::new());
+    let refresh = Arc::new(Notify::new());
     let inputs = ServerInputs {
         status: watched,
         seen,
         node,
-        look: Some(look.clone()),
+        refresh: Some(refresh.clone()),
         recollection: Default::default(),
     };
     let server = RestServer::bind(&settings(), inputs).unwrap();
@@ -137,7 +137,7 @@ async fn patroni_is_answered_after_a_new_status_query() {
     let thread = server.start(stopped).unwrap();
     let client = client();
     let (answer, ()) = tokio::join!(client.ask("GET", &url, None, DEADLINE), async {
-        look.notified().await;
+        refresh.notified().await;
         let mut fresh = replica(Moment::now());
         fresh.postgres.role = api::status::PostgresRole::Demoted;
         status.send_replace(Arc::new(fresh));
@@ -155,12 +155,12 @@ async fn an_old_primary_status_is_checked_again() {
         let (status, watched) = watch::channel(Arc::new(primary(ago(900))));
         let (_seen, seen) = watch::channel(WatchedView::default());
         let (node, _asked) = mpsc::channel(1);
-        let look = Arc::new(Notify::new());
+        let refresh = Arc::new(Notify::new());
         let inputs = ServerInputs {
             status: watched,
             seen,
             node,
-            look: Some(look.clone()),
+            refresh: Some(refresh.clone()),
             recollection: Default::default(),
         };
         let server = RestServer::bind(&settings(), inputs).unwrap();
@@ -170,7 +170,7 @@ async fn an_old_primary_status_is_checked_again() {
         let client = client();
         // The node is busy: the answer comes from memory.
         assert_eq!(client.ask("GET", &url, None, DEADLINE).await.unwrap().code, 200);
-        look.notified().await;
+        refresh.notified().await;
         let mut fresh = primary(Moment::now() + DEADLINE);
         fresh.postgres.writable = false;
         status.send_replace(Arc::new(fresh));
@@ -183,7 +183,7 @@ async fn an_old_primary_status_is_checked_again() {
         // A recent state is not read again.
         status.send_replace(Arc::new(primary(Moment::now() + DEADLINE)));
         client.ask("GET", &url, None, DEADLINE).await.unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(1), look.notified()).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_millis(1), refresh.notified()).await.is_err());
         stop.send(true).unwrap();
         thread.join().unwrap();
     }
@@ -200,7 +200,7 @@ async fn a_busy_node_answers_with_what_it_has() {
         status: watched,
         seen,
         node,
-        look: Some(Arc::new(Notify::new())),
+        refresh: Some(Arc::new(Notify::new())),
         recollection: Default::default(),
     };
     let server = RestServer::bind(&settings(), inputs).unwrap();

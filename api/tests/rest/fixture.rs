@@ -175,7 +175,7 @@ impl RestFixture {
         let recollection = RecentDecisions::default();
         let told = recollection.clone();
         let inputs =
-            ServerInputs { status: status_out, seen: seen_out, node, look: None, recollection: told };
+            ServerInputs { status: status_out, seen: seen_out, node, refresh: None, recollection: told };
         let server = RestServer::bind(&settings, inputs).unwrap();
         let (stop, stopped) = watch::channel(false);
         Self {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::access::guarded;
 use crate::fixture::{RestFixture, later, primary};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The log of all tests of this program, because the server logs in its own thread.
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl CapturedLog {
     fn wait_for(&self, line: &str) {
         let lacks = |text: &mut Vec<u8>| !String::from_utf8_lossy(text).contains(line);
         let text = self.text.lock().unwrap();
-        let (text, late) = self.changed.wait_timeout_while(text, PATIENCE, lacks).unwrap();
+        let (text, late) = self.changed.wait_timeout_while(text, TIMEOUT, lacks).unwrap();
         assert!(!late.timed_out(), "{line}\n{}", String::from_utf8_lossy(&text));
     }
 }

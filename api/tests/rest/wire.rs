@@ -255,7 +255,7 @@ fn a_taken_port_is_named() {
     let (_seen, seen) = tokio::sync::watch::channel(dcs::WatchedView::default());
     let (node, _asked) = tokio::sync::mpsc::channel(1);
     let inputs =
-        api::server::ServerInputs { status, seen, node, look: None, recollection: Default::default() };
+        api::server::ServerInputs { status, seen, node, refresh: None, recollection: Default::default() };
     let error =
         api::server::RestServer::bind(&ServerSettings { listen: listen.clone(), ..settings() }, inputs)
             .err()

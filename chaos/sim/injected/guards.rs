@@ -63,7 +63,7 @@ impl World {
                 Arc::make_mut(&mut seen.settings).failover.maximum_lag = u64::MAX;
             }
             InjectedBug::FloorForgotten => seen.postgres.catch_up_to = None,
-            InjectedBug::RemnantsForgotten if seen.postgres.process == ProcessState::Remnants => {
+            InjectedBug::RemnantsForgotten if seen.postgres.process == ProcessState::Leftovers => {
                 seen.postgres.process = ProcessState::Gone;
             }
             InjectedBug::EmptyIsNew if seen.storage.data == DataDirState::Empty => {
@@ -156,9 +156,11 @@ impl World {
                     }
                 }
             }
-            InjectedBug::NamesNeverSet => decision.steps.retain(|step| !matches!(step, Step::SetNames(_))),
+            InjectedBug::NamesNeverSet => {
+                decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)))
+            }
             InjectedBug::WritesOnAlone if decision.because == Reason::WriteOn => {
-                decision.steps.retain(|step| !matches!(step, Step::SetNames(_)));
+                decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));
             }
             InjectedBug::RecordAfterNames => {
                 decision.steps.retain(|step| !matches!(step, Step::WriteSync { .. }));

@@ -28,7 +28,7 @@ use crate::workload::clients::{self, RunningClients};
 use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 
 /// Time limit for the cluster to become healthy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before each fault, and after the recovery.
 const CALM: Duration = Duration::from_secs(2);
 /// Pause before a cluster counts as idle.
@@ -66,7 +66,7 @@ pub async fn play(
     let started = Moment::now();
     faulted.start(&faulted.all())?;
     let cluster = &faulted.cluster;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     taken.add(IdleMetric::EmptyToHealthy, Moment::now().since(started).as_secs_f64());
     idle(cluster, taken).await?;
     let bouncer = pgbouncer(program, cluster).await.context("PgBouncer")?;
@@ -75,8 +75,9 @@ pub async fn play(
     let applies =
         |case: &&BenchCase| program == HaProgram::Matriarch || **case != BenchCase::DaemonAndFencerFrozen;
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
-        let impact =
-            inject(*case, &faulted, &bouncer).await.with_context(|| format!("{program}: {}", case.words()))?;
+        let impact = inject(*case, &faulted, &bouncer)
+            .await
+            .with_context(|| format!("{program}: {}", case.words()))?;
         println!("  {}: {impact}", case.words());
         taken.impact.entry(*case).or_default().push(impact);
     }
@@ -99,9 +100,9 @@ async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBo
         node.edit(&section)?;
         node.signal(Signal::HUP);
     }
-    let leader = cluster.wait_healthy(PATIENCE).await?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
     let told = format!("PgBouncer at {} leads its clients to", bouncer.address);
-    cluster.wait_log(leader, &told, PATIENCE).await?;
+    cluster.wait_log(leader, &told, TIMEOUT).await?;
     Ok(bouncer)
 }
 
@@ -136,7 +137,7 @@ async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()>
 
 /// Measures how fast the leader answers health checks.
 async fn primary_requests(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()> {
-    let leader = cluster.wait_healthy(PATIENCE).await?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
     let pid = leader.pid().context("the leader's daemon is gone")?;
     let cpu = || process::usage(pid).map(|(cpu, _)| cpu).unwrap_or_default();
     let before = cpu();
@@ -157,7 +158,7 @@ async fn inject(
     bouncer: &PgBouncer,
 ) -> anyhow::Result<ClientImpact> {
     let cluster = &faulted.cluster;
-    let leader = cluster.wait_healthy(PATIENCE).await?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
     leader.sql("drop table if exists writes, accounts, registers, lists").await?;
     clients::tables(leader).await?;
     let history_writer = HistoryWriter::new(Moment::now());
@@ -174,10 +175,10 @@ async fn inject(
         fault::undo(faulted, undo).await?;
     } else {
         leader.signal(Signal::TERM);
-        leader.wait_end(PATIENCE).await?;
+        leader.wait_end(TIMEOUT).await?;
         faulted.start_node(leader)?;
     }
-    let leader = cluster.wait_healthy(PATIENCE).await?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
     acknowledged(&running_clients, &history_writer).await?;
     applications.work().await?;
     tokio::time::sleep(CALM).await;
@@ -206,7 +207,7 @@ async fn acknowledged(
     history_writer: &HistoryWriter,
 ) -> anyhow::Result<()> {
     let asked = history_writer.now();
-    until(PATIENCE, "acknowledged rows through HAProxy", async || {
+    until(TIMEOUT, "acknowledged rows through HAProxy", async || {
         Ok(running_clients.newest_of(ROUTED).filter(|at| *at > asked).map(|_| ()))
     })
     .await

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 /// Timeout of one call of a package manager, in seconds.
-const PATIENCE: &str = "900";
+const TIMEOUT: &str = "900";
 /// The oldest Postgres version that Patroni 4.1 and matriarch fully support.
 const OLDEST_POSTGRES: u32 = 13;
 /// Only one thread installs at a time, because several tests may need the same program.
@@ -270,7 +270,7 @@ pub fn install(needs: &[RequiredProgram]) -> io::Result<()> {
     let packages = packager.packages(needs);
     for args in [packager.refresh.to_vec(), [packager.install, packages.as_slice()].concat()] {
         let mut command = Command::new("timeout");
-        command.arg(PATIENCE);
+        command.arg(TIMEOUT);
         if let Some(sudo) = &sudo {
             command.arg(sudo).arg("-n");
         }

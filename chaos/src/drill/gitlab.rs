@@ -24,7 +24,7 @@ use crate::workload;
 use crate::workload::{InsertRecord, Workload};
 
 /// Time limit of each automatic action of the cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause of the client between two inserts.
 const PACE: Duration = Duration::from_millis(3);
 /// Number of WAL segments that the primary keeps (`wal_keep_size`). This is the minimum.
@@ -59,10 +59,10 @@ async fn play(story: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Resu
     let dcs = json!({"postgresql": {"use_slots": false, "parameters": {"wal_keep_size": "16MB"}}});
     let cluster = Cluster::prepare(Spec::new(HaProgram::Matriarch, 3).dcs(&dcs)).await?;
     cluster.nodes.iter().try_for_each(ClusterNode::start)?;
-    let primary = cluster.wait_healthy(PATIENCE).await?;
+    let primary = cluster.wait_healthy(TIMEOUT).await?;
     let [well, broken] = cluster.others(primary)[..] else { bail!("there are not three nodes") };
     let workload = Workload::start(&[primary.postgres], PACE).await?;
-    until(PATIENCE, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
+    until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
     let names = format!(
         "{} is the primary, {} and {} follow it, a client writes",
         primary.name, well.name, broken.name
@@ -115,13 +115,13 @@ async fn break_replication(
         "select count(*) from pg_stat_replication where application_name = '{}' and flush_lsn >= '{switched}'",
         well.name
     );
-    until(PATIENCE, "the other replica to have all", async || {
+    until(TIMEOUT, "the other replica to have all", async || {
         Ok((primary.cell(&flushed).await? == "1").then_some(()))
     })
     .await?;
     primary.checkpoint().await?;
     process::signal(receiver, Signal::CONT);
-    let gone = until(PATIENCE, "a replica that finds its WAL gone", async || {
+    let gone = until(TIMEOUT, "a replica that finds its WAL gone", async || {
         let says = |node: &ClusterNode| postgres_log(node).contains("has already been removed");
         Ok((says(primary) || says(broken)).then_some(()))
     });
@@ -157,7 +157,7 @@ async fn wrong_host(
     );
     let line = format!("rm -rf {}", primary.data().display());
     // On a busy host the daemon may answer too late. The prompt then shows an unknown role.
-    let prompt = until(PATIENCE, "a prompt that knows the role", async || {
+    let prompt = until(TIMEOUT, "a prompt that knows the role", async || {
         Ok(Some(operator.prompt().await?).filter(|prompt| !prompt.contains("UNKNOWN")))
     });
     let prompt = prompt.await?;
@@ -208,11 +208,11 @@ async fn repair(
     let ended = cluster.matriarchctl(&command).await?;
     story.typed(OPERATOR, "# ", &format!("matriarchctl {}", command.join(" ")), &ended);
     ensure!(ended.code == Some(0), "matriarchctl reinit was refused: {}", ended.err.trim());
-    let exchanged = until(PATIENCE, "a new copy in the place of the old directory", async || {
+    let exchanged = until(TIMEOUT, "a new copy in the place of the old directory", async || {
         Ok((identity(&broken.data()).ok() != old.directory()).then_some(()))
     });
     cluster.explain(exchanged.await)?;
-    cluster.wait_streaming(broken, primary, PATIENCE).await?;
+    cluster.wait_streaming(broken, primary, TIMEOUT).await?;
     let entries = std::fs::read_dir(broken.dir.join("data.quarantine"))?
         .flatten()
         .map(|entry| entry.path().join("data"));
@@ -242,7 +242,7 @@ async fn nothing_lost(
 ) -> anyhow::Result<usize> {
     let end = position(primary, "pg_current_wal_flush_lsn()").await?;
     if node.name != primary.name {
-        until(PATIENCE, &format!("{} to have replayed all", node.name), async || {
+        until(TIMEOUT, &format!("{} to have replayed all", node.name), async || {
             Ok((position(node, "pg_last_wal_replay_lsn()").await? >= end).then_some(()))
         })
         .await?;

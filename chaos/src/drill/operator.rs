@@ -13,7 +13,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::process::{self, ProgramOutput};
 
 /// Timeout of one command.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An operator who is logged in on a node's host.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl<'a> Operator<'a> {
         let matriarch = cluster.binary("matriarch");
         let mut install = Command::new(&matriarch);
         install.args(["guard", "install"]).arg(node.file()).arg("--root").arg(&root);
-        process::run(install, PATIENCE).await.context("install the guard")?;
+        process::run(install, TIMEOUT).await.context("install the guard")?;
         Ok(Self { node, matriarch, root })
     }
 
@@ -46,7 +46,7 @@ impl<'a> Operator<'a> {
     pub async fn prompt(&self) -> anyhow::Result<String> {
         let mut ask = Command::new(&self.matriarch);
         ask.args(["guard", "prompt", "--root"]).arg(&self.root);
-        let coloured = process::run(ask, PATIENCE).await?;
+        let coloured = process::run(ask, TIMEOUT).await?;
         let mut plain = String::new();
         for part in coloured.split('\u{1}') {
             plain.push_str(part.split_once('\u{2}').map_or(part, |(_, text)| text));
@@ -64,7 +64,7 @@ impl<'a> Operator<'a> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", ". \"$PROFILE\"; eval \"$LINE\""]).current_dir("/").env("LINE", line);
         shell.env("PROFILE", if guarded { profile } else { PathBuf::from("/dev/null") });
-        process::end_of(shell, PATIENCE).await
+        process::end_of(shell, TIMEOUT).await
     }
 
     /// Runs a line in `matriarch shell`.
@@ -76,6 +76,6 @@ impl<'a> Operator<'a> {
         fs::write(&typed, format!("{line}\n"))?;
         let mut shell = Command::new(&self.matriarch);
         shell.arg("shell").arg(self.node.file()).current_dir("/").env("SHELL", "/bin/sh");
-        process::end_after(shell, PATIENCE, async { Ok(std::fs::read_to_string(typed)?) }).await
+        process::end_after(shell, TIMEOUT, async { Ok(std::fs::read_to_string(typed)?) }).await
     }
 }

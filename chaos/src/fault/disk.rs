@@ -38,7 +38,11 @@ fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn trouble(faulted: &FaultedCluster, index: u8, trouble: DiskFault) -> anyhow::Result<InjectedFault> {
+pub async fn trouble(
+    faulted: &FaultedCluster,
+    index: u8,
+    trouble: DiskFault,
+) -> anyhow::Result<InjectedFault> {
     let node = faulted.node(index)?;
     let at = volume(node)?;
     let text = at.display().to_string();

@@ -8,7 +8,7 @@ use crate::fault::cgroup::LimitedCgroup;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long to wait until a process reaches the limit.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the kernel's counters are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,7 +28,7 @@ pub async fn squeeze(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyh
         }
     };
     let name = &faulted.node(index)?.name;
-    let in_time = tokio::time::timeout(PATIENCE, noticed).await.is_ok();
+    let in_time = tokio::time::timeout(TIMEOUT, noticed).await.is_ok();
     anyhow::ensure!(
         in_time,
         "{name} was to have {mebibytes} MiB more and no more, and never wanted that much"

@@ -181,7 +181,11 @@ fn empty(listing: &[PathBuf]) {
 
 /// Starts a daemon with a copy of the node's configuration that has other ports and another
 /// directory.
-async fn second_node(faulted: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
+async fn second_node(
+    faulted: &FaultedCluster,
+    index: u8,
+    node: &ClusterNode,
+) -> anyhow::Result<InjectedFault> {
     let text = std::fs::read_to_string(node.file())?;
     let mut tree: Value = serde_saphyr::from_str(&text).context("read the node's file")?;
     let dir = node.dir.join("twin");
@@ -243,7 +247,11 @@ async fn restart_storm(
     ))
 }
 
-async fn switchover(faulted: &FaultedCluster, index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
+async fn switchover(
+    faulted: &FaultedCluster,
+    index: u8,
+    node: &ClusterNode,
+) -> anyhow::Result<InjectedFault> {
     let answer = node.send("POST", "/switchover", &json!({"leader": node.name})).await?;
     if answer.status != 200 {
         return Ok(InjectedFault::Missed(format!(

@@ -158,7 +158,8 @@ pub async fn lose(faulted: &FaultedCluster, node: u8, percent: u8) -> anyhow::Re
 /// # Errors
 /// If it does not work in time.
 pub async fn mend(faulted: &FaultedCluster, number: u32) -> anyhow::Result<()> {
-    let gone: Vec<Cut> = faulted.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
+    let gone: Vec<Cut> =
+        faulted.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
     // Test one connection from a node to the store. If there is none, do not wait.
     let probe = gone
         .iter()

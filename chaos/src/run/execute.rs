@@ -162,7 +162,8 @@ async fn faults(
     printer: RunPrinter,
 ) -> Vec<FaultRecord> {
     let start = Moment::now();
-    let each = schedule.faults.iter().map(|scheduled| one(start, scheduled, faulted, history_writer, printer));
+    let each =
+        schedule.faults.iter().map(|scheduled| one(start, scheduled, faulted, history_writer, printer));
     let mut under_way: FuturesUnordered<_> = each.collect();
     let mut happenings = Vec::new();
     while let Some(happening) = under_way.next().await {

@@ -81,8 +81,12 @@ impl Schedule {
     /// The schedule for a scenario.
     #[must_use]
     pub fn of(scenario: &Scenario, seed: u64, store: StoreKind) -> Self {
-        let end =
-            scenario.faults.iter().map(|scheduled| scheduled.at_ms + scheduled.for_ms).max().unwrap_or_default();
+        let end = scenario
+            .faults
+            .iter()
+            .map(|scheduled| scheduled.at_ms + scheduled.for_ms)
+            .max()
+            .unwrap_or_default();
         Self {
             version: VERSION,
             name: scenario.name.to_owned(),

@@ -20,7 +20,7 @@ use crate::cluster::wait::until;
 /// Time limit of one statement. It is longer than any pause of a proxy.
 const STATEMENT: Duration = Duration::from_secs(50);
 /// How long the applications may take until they have written something.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two pieces of work.
 const PACE: Duration = Duration::from_millis(10);
 
@@ -113,7 +113,7 @@ impl Applications {
     /// If there are none within a minute. The message contains the last error.
     pub async fn work(&self) -> anyhow::Result<()> {
         let before = self.log.count.load(Ordering::SeqCst);
-        until(PATIENCE, "confirmed commits of the applications", async || {
+        until(TIMEOUT, "confirmed commits of the applications", async || {
             let done = self.log.count.load(Ordering::SeqCst) > before + 40;
             let last = lock(&self.log.failed).last().cloned();
             anyhow::ensure!(done || last.is_none(), "{}", last.unwrap_or_default());

@@ -49,13 +49,22 @@ impl RunningClients {
     /// accepts writes, and one for each node. `routed` is the write address of HAProxy, `nodes` are those
     /// of the nodes.
     #[must_use]
-    pub fn inserting(routed: Option<SocketAddr>, nodes: &[SocketAddr], history_writer: &HistoryWriter) -> Self {
+    pub fn inserting(
+        routed: Option<SocketAddr>,
+        nodes: &[SocketAddr],
+        history_writer: &HistoryWriter,
+    ) -> Self {
         let (stop, _) = watch::channel(false);
         let mut running_clients =
             Self { history_writer: history_writer.clone(), clients: JoinSet::new(), stop };
         let next = Arc::new(AtomicI64::new(1));
         for client in 0..2u16 {
-            running_clients.insert(client, servers_of(client, routed, nodes), Duration::from_millis(8), &next);
+            running_clients.insert(
+                client,
+                servers_of(client, routed, nodes),
+                Duration::from_millis(8),
+                &next,
+            );
         }
         for (index, server) in (0u16..).zip(nodes) {
             running_clients.insert(PINNED + index, vec![*server], PROBE, &next);

@@ -11,7 +11,7 @@ use crate::cluster::wait::until;
 use crate::workload::{InsertOutcome, InsertRecord, Workload};
 
 /// Time limit of a recovery.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(10);
 
@@ -35,13 +35,13 @@ pub async fn under_writes(cluster: &Cluster, commits: CommitSafety) -> anyhow::R
     let names = if commits == CommitSafety::Wait { json!("ANY 1 (*)") } else { Value::Null };
     let parameters = json!({"synchronous_standby_names": names});
     cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await?;
-    let wanted = until(PATIENCE, "the wanted way of committing", async || {
+    let wanted = until(TIMEOUT, "the wanted way of committing", async || {
         let sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
         Ok(((leader.cell(sql).await? != "0") == (commits == CommitSafety::Wait)).then_some(()))
     });
     cluster.explain(wanted.await)?;
     let workload = Workload::start(&cluster.servers(), PACE).await?;
-    workload.wait_acks_after(Moment::now(), PATIENCE).await?;
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await?;
     Ok(workload)
 }
 
@@ -51,8 +51,8 @@ pub async fn under_writes(cluster: &Cluster, commits: CommitSafety) -> anyhow::R
 /// # Errors
 /// If it does not recover, if there were too few writes, or if a row is lost or was never sent.
 pub async fn nothing_is_lost(cluster: &Cluster, workload: Workload) -> anyhow::Result<()> {
-    let leader = cluster.wait_healthy(PATIENCE).await?;
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await)?;
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await)?;
     let verdict = workload.verdict(leader.postgres).await?;
     anyhow::ensure!(verdict.acked > 10, "hardly anything was written: {verdict:?}");
     anyhow::ensure!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");

@@ -8,7 +8,7 @@ use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use config::Secret;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SCOPE: &str = "demo";
 
 pub type ApproverLogin = (&'static str, &'static str);
@@ -45,7 +45,7 @@ pub async fn call(
     let client = RestClient::new(&ClientSettings { authentication, ..ClientSettings::default() }).unwrap();
     let body = (method != "GET").then_some(body);
     let url = format!("http://{}{path}", node.rest);
-    let answer = client.ask(method, &url, body, PATIENCE).await.unwrap();
+    let answer = client.ask(method, &url, body, TIMEOUT).await.unwrap();
     (answer.code, answer.text())
 }
 
@@ -83,7 +83,7 @@ async fn wait_protected(cluster: &Cluster, node: &ClusterNode) {
     protect(cluster).await;
     let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(node.data()).unwrap());
     let before = inode();
-    let told = until(PATIENCE, "a node that is protected", async || {
+    let told = until(TIMEOUT, "a node that is protected", async || {
         Ok(node.get("/config").await?.json()["matriarch"]["deletion_protection"].as_bool())
     });
     cluster.explain(told.await).unwrap();
@@ -93,7 +93,7 @@ async fn wait_protected(cluster: &Cluster, node: &ClusterNode) {
 /// Checks that a reinitialization is refused because of the protection. A busy node may first give
 /// another reason.
 async fn stays_protected(cluster: &Cluster, node: &ClusterNode) {
-    let said = until(PATIENCE, "a refusal", async || {
+    let said = until(TIMEOUT, "a refusal", async || {
         let (code, text) = reinitialize(node).await;
         assert_ne!(code, 200, "{text}");
         Ok(text.contains("deletion protection is on").then_some(()))
@@ -147,12 +147,12 @@ async fn only_two_people_together_switch_protection_off() {
     refused(&agree(node, BOB, &request).await, 200, "deletion protection is off here for 60 minutes");
     refused(&agree(node, BOB, &request).await, 409, "used before");
     node.reinitialize(&json!({})).await.unwrap();
-    let log = until(PATIENCE, "the exchange", async || {
+    let log = until(TIMEOUT, "the exchange", async || {
         Ok(node.log().contains("a new copy has taken the place of the data directory").then_some(()))
     });
     cluster.explain(log.await).unwrap();
-    cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     // The approval was for the old directory. The new one is protected.
     stays_protected(&cluster, node).await;
     // The audit log contains all of this.
@@ -231,7 +231,7 @@ async fn a_damaged_file_of_requests_is_survived_and_told_once() {
         assert_eq!(code, 200, "{text}");
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap()["requests"], json!([]));
     }
-    cluster.wait_log(node, "was put aside as", PATIENCE).await.unwrap();
+    cluster.wait_log(node, "was put aside as", TIMEOUT).await.unwrap();
     assert_eq!(node.log().matches("was put aside as").count(), 1);
     let resident = || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
@@ -244,5 +244,5 @@ async fn a_damaged_file_of_requests_is_survived_and_told_once() {
     }
     let after = resident();
     assert!(after < before + 6 * 1024, "{before} KiB before, {after} KiB after checking five passwords");
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

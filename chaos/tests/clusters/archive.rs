@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::custom_methods::{as_operator, shared};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// If a host dies while it archives a file, an incomplete file remains, and the usual commands
 /// never replace it. PostgreSQL reads its last file from the archive again during a promotion, and
@@ -27,20 +27,20 @@ async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
     }
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     n2.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
     let last = n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
     let file = archive.join(&last);
-    let archived = until(PATIENCE, "the archive", async || Ok(file.exists().then_some(())));
+    let archived = until(TIMEOUT, "the archive", async || Ok(file.exists().then_some(())));
     cluster.explain(archived.await).unwrap();
-    cluster.wait_answer(n2, "select count(*) from kept", "1", PATIENCE).await.unwrap();
+    cluster.wait_answer(n2, "select count(*) from kept", "1", TIMEOUT).await.unwrap();
     n1.kill();
     std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(3 << 20).unwrap();
 
     let leads =
-        until(PATIENCE, "n2 as the primary", async || Ok((n2.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "n2 as the primary", async || Ok((n2.code("/primary").await == 200).then_some(())));
     cluster.explain(leads.await).unwrap();
     assert_eq!(n2.cell("select count(*) from kept").await.unwrap(), "1");
 }
@@ -62,17 +62,17 @@ async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already() {
         let segment = leader.cell("select pg_walfile_name(pg_create_restore_point('a'))").await.unwrap();
         leader.sql("select pg_switch_wal()").await.unwrap();
         let archived =
-            until(PATIENCE, "the archive", async || Ok(archive.join(&segment).exists().then_some(())));
+            until(TIMEOUT, "the archive", async || Ok(archive.join(&segment).exists().then_some(())));
         cluster.explain(archived.await).unwrap();
     };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}})).await.unwrap();
     n2.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     archives_the_next_segment(n1).await;
     cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     // A checkpoint looks for such a segment when it removes old WAL.
     for _ in 0..3 {
         n2.checkpoint().await.unwrap();
@@ -100,9 +100,9 @@ async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
     }
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     n2.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     std::fs::write(&away, "").unwrap();
     n1.sql("create table kept (id int)").await.unwrap();
     let mut missing = Vec::new();
@@ -110,24 +110,24 @@ async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
         n1.sql("insert into kept values (1)").await.unwrap();
         missing.push(n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
     }
-    cluster.wait_answer(n2, "select count(*) from kept", "2", PATIENCE).await.unwrap();
+    cluster.wait_answer(n2, "select count(*) from kept", "2", TIMEOUT).await.unwrap();
 
     let switchover = async {
         let reads = "select count(*) from pg_stat_activity where query = 'select pg_sleep(600) from kept'";
-        cluster.wait_answer(n2, reads, "1", PATIENCE).await.unwrap();
+        cluster.wait_answer(n2, reads, "1", TIMEOUT).await.unwrap();
         n1.sql("truncate kept").await.unwrap();
         cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await
     };
     let (read, switched) = tokio::join!(n2.sql("select pg_sleep(600) from kept"), switchover);
     switched.unwrap();
     assert!(read.is_err(), "the query was ended");
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
 
     let wal = n1.data().join("pg_wal");
     let (first, status) = (wal.join(&missing[0]), wal.join("archive_status"));
     as_operator(&format!("cp {} {place}", first.display())).await;
     std::fs::remove_file(&away).unwrap();
-    let archived = until(PATIENCE, "the archive", async || {
+    let archived = until(TIMEOUT, "the archive", async || {
         let done =
             |name: &String| archive.join(name).exists() && !status.join(format!("{name}.ready")).exists();
         Ok(missing.iter().all(done).then_some(()))
@@ -147,10 +147,10 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
             .unwrap();
         node.start().unwrap();
     }
-    let old = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let new = cluster.others(old)[0];
     cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "256MB"}}})).await.unwrap();
-    cluster.wait_answer(new, "show wal_keep_size", "256MB", PATIENCE).await.unwrap();
+    cluster.wait_answer(new, "show wal_keep_size", "256MB", TIMEOUT).await.unwrap();
     std::fs::write(&away, "").unwrap();
     old.sql("create table kept (id int)").await.unwrap();
     let mut missing = Vec::new();
@@ -158,13 +158,13 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
         missing.push(old.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
         old.sql("insert into kept values (1)").await.unwrap();
     }
-    cluster.wait_answer(new, "select count(*) from kept", "2", PATIENCE).await.unwrap();
+    cluster.wait_answer(new, "select count(*) from kept", "2", TIMEOUT).await.unwrap();
     old.kill();
-    cluster.wait_leader(&[&old.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
     std::fs::remove_file(&away).unwrap();
     // After three failures, the archiver of Postgres waits for a minute or for the next segment.
     new.sql("select pg_switch_wal()").await.unwrap();
-    let archived = until(PATIENCE, "the archive", async || {
+    let archived = until(TIMEOUT, "the archive", async || {
         Ok(missing.iter().all(|name| archive.join(name).exists()).then_some(()))
     });
     cluster.explain(archived.await).unwrap();
@@ -189,10 +189,10 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
     }
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}})).await.unwrap();
     n2.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     std::fs::write(&away, "").unwrap();
     n1.sql("create table kept (id int)").await.unwrap();
     let mut missing = Vec::new();
@@ -201,7 +201,7 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
         missing.push(n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
     }
     cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
 
     // Each checkpoint of the primary allows a restart point, which removes old WAL of the standby.
     for _ in 0..8 {
@@ -211,16 +211,16 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
     n2.checkpoint().await.unwrap();
     let written = n2.cell("select pg_current_wal_flush_lsn()").await.unwrap();
     let replayed = format!("select pg_last_wal_replay_lsn() >= '{written}'");
-    cluster.wait_answer(n1, &replayed, "t", PATIENCE).await.unwrap();
+    cluster.wait_answer(n1, &replayed, "t", TIMEOUT).await.unwrap();
     n1.checkpoint().await.unwrap();
     let wal = n1.data().join("pg_wal");
     assert!(missing.iter().all(|name| wal.join(name).exists()), "{missing:?}\n{}", cluster.report());
 
     std::fs::remove_file(&away).unwrap();
-    let archived = until(PATIENCE, "the archive", async || {
+    let archived = until(TIMEOUT, "the archive", async || {
         Ok(missing.iter().all(|name| archive.join(name).exists()).then_some(()))
     });
     cluster.explain(archived.await).unwrap();
-    cluster.wait_answer(n1, "show wal_keep_size", "16MB", PATIENCE).await.unwrap();
+    cluster.wait_answer(n1, "show wal_keep_size", "16MB", TIMEOUT).await.unwrap();
     n1.checkpoint().await.unwrap();
 }

@@ -8,7 +8,7 @@ use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
 use crate::backups::{
-    PATIENCE, directory, done, has_backup, in_directory, refused, shell, start_with, two_nodes,
+    TIMEOUT, directory, done, has_backup, in_directory, refused, shell, start_with, two_nodes,
 };
 
 const DRILL: &[&str] = &["backup", "drill"];
@@ -28,7 +28,7 @@ pub fn doctor(cluster: &Cluster, node: &ClusterNode) -> String {
 
 /// Waits until `matriarchctl why` has these words. It shows a problem when that is a minute old.
 pub async fn why_says(cluster: &Cluster, words: &str) {
-    let said = until(PATIENCE, words, async || {
+    let said = until(TIMEOUT, words, async || {
         let text = cluster.matriarchctl(&["why"]).await?.out;
         if !text.contains(words) {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -44,7 +44,7 @@ pub async fn change_settings(cluster: &Cluster, leader: &ClusterNode, mut patch:
     patch["postgresql"] = json!({"parameters": {"log_temp_files": mark}});
     cluster.patch_config(&patch).await.unwrap();
     let sql = "select setting from pg_settings where name = 'log_temp_files'";
-    cluster.wait_answer(leader, sql, &mark, PATIENCE).await.unwrap();
+    cluster.wait_answer(leader, sql, &mark, TIMEOUT).await.unwrap();
 }
 
 /// The first drill runs by itself. A drill with checks passes under writes. One that fails is told in
@@ -59,7 +59,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
         json!({"backup": in_directory(&repository), "drill": drill, "matriarch": {"event_command": tell}});
     start_with(&cluster, &settings).await;
     let leader = cluster.leader().await.unwrap();
-    let first = until(PATIENCE, "the first drill", async || {
+    let first = until(TIMEOUT, "the first drill", async || {
         let state = leader.get("/backups").await?.json();
         Ok((state["drill"].is_object() && state["running"].is_null()).then_some(state))
     });
@@ -93,7 +93,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     assert!(text.contains("pg_amcheck failed") && text.contains("writes2 has 0 rows in the copy"), "{text}");
     assert_eq!(shell(&scratch, "ls"), "");
     assert!(doctor(&cluster, leader).contains("the last restore drill failed: writes2"));
-    let told = until(PATIENCE, "the event", async || {
+    let told = until(TIMEOUT, "the event", async || {
         let events = std::fs::read_to_string(repository.join("events"))?;
         Ok(events
             .lines()
@@ -103,7 +103,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     cluster.explain(told.await).unwrap();
 
     leader.kill();
-    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     has_backup(&cluster, second).await;
     assert!(metric(second, "matriarch_drill_failed").await > 0.0);
     assert!(metric(second, "matriarch_last_good_drill_time").await > 0.0);

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
 use crate::backups::{
-    PATIENCE, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
+    TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
     start_with, two_nodes, with_backups,
 };
 
@@ -20,7 +20,7 @@ const ROWS: &str = "select count(*) from orders";
 
 /// Begins some work, as soon as the leader takes it.
 async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
-    let begun = until(PATIENCE, "the beginning of the work", async || {
+    let begun = until(TIMEOUT, "the beginning of the work", async || {
         Ok((leader.send("POST", "/backups", body).await?.status == 202).then_some(()))
     });
     cluster.explain(begun.await).unwrap();
@@ -42,7 +42,7 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
     {
         has_backup(&cluster, leader).await;
         leader.sql("insert into orders values (1)").await.unwrap();
-        cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), PATIENCE).await.unwrap();
+        cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), TIMEOUT).await.unwrap();
         let (mut later, mut longest) = (None, 4000);
         if matches!(work, "accept" | "undo") {
             done(&cluster, &["restore", "--to", "latest"]).await;
@@ -50,7 +50,7 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
             (later, longest) = (Some(moment(leader).await), 1500);
             if work == "undo" {
                 done(&cluster, &["restore", "--accept", "--force"]).await;
-                cluster.wait_healthy(PATIENCE).await.unwrap();
+                cluster.wait_healthy(TIMEOUT).await.unwrap();
             }
         } else {
             begin(&cluster, leader, &json!({"work": work, "to": "latest"})).await;
@@ -68,10 +68,10 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
             if kills_host { leader.kill() } else { leader.kill_coordinator() }
         });
         if kills_host {
-            cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+            cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         }
         leader.start().unwrap();
-        leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+        leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(leader.cell(ROWS).await.unwrap(), round.to_string());
         has_backup(&cluster, leader).await;
         // It fails if no copy was left.
@@ -140,16 +140,16 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
     first.sql("create table orders as select generate_series(1, 42)").await.unwrap();
     done(&cluster, &["backup", "check"]).await;
     first.kill();
-    cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
     assert_eq!(second.cell(ROWS).await.unwrap(), "42");
 
     first.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    cluster.wait_answer(first, ROWS, "42", PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.wait_answer(first, ROWS, "42", TIMEOUT).await.unwrap();
     // pgBackRest reads this file first. No process writes into the pipe, so it waits without an end.
     shell(&repository, "cd archive/demo; mkfifo -m 666 pipe; mv pipe archive.info");
     second.kill();
-    cluster.wait_leader(&[&second.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
     first.sql("insert into orders values (43)").await.unwrap();
     assert!(first.whole_log().contains("the promotion goes on without it"));
     assert!(!shell(&first.data(), "ls pg_wal").contains("matriarch"));

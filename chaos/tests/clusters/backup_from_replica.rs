@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::backup_drills::doctor;
 use crate::backups::{
-    PATIENCE, directory, done, has_backup, in_directory, restored, shell, start_with, two_nodes,
+    TIMEOUT, directory, done, has_backup, in_directory, restored, shell, start_with, two_nodes,
 };
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
@@ -58,7 +58,7 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     has_backup(&cluster, leader).await;
-    let streams = until(PATIENCE, "the record of the replica", async || {
+    let streams = until(TIMEOUT, "the record of the replica", async || {
         Ok(leader.get("/cluster").await?.body.contains("streaming").then_some(()))
     });
     cluster.explain(streams.await).unwrap();
@@ -80,7 +80,7 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
 
     shell(&ssh, "touch hold");
     let (text, ()) = tokio::join!(done(&cluster, &["backup", "run"]), async {
-        let held = until(PATIENCE, "the backup", async || Ok(ssh.join("held").exists().then_some(())));
+        let held = until(TIMEOUT, "the backup", async || Ok(ssh.join("held").exists().then_some(())));
         cluster.explain(held.await).unwrap();
         replica.kill();
     });

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::backup_drills::change_settings;
 use crate::backups::{
-    PATIENCE, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
+    TIMEOUT, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
     size_of_run, start_with, with_backups,
 };
 
@@ -26,11 +26,11 @@ async fn fail_over_with_gaps<'a>(cluster: &'a Cluster, first: &ClusterNode) -> &
     }
     first.sql("create table replicated ()").await.unwrap();
     let replica = cluster.others(first)[0];
-    cluster.wait_answer(replica, "select count(*) from replicated", "0", PATIENCE).await.unwrap();
+    cluster.wait_answer(replica, "select count(*) from replicated", "0", TIMEOUT).await.unwrap();
     cluster.store.put(&cluster.key("matriarch/claim"), "3 n9").await.unwrap();
     first.kill();
     std::fs::write(first.data().join("postgresql.auto.conf"), "").unwrap();
-    let second = cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
+    let second = cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
     assert_eq!(second.timeline().await.unwrap(), 4);
     second
 }
@@ -50,7 +50,7 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     let histories = shell(&repository, "cd archive/*/*-1 && echo *.history");
     assert_eq!(histories, "00000002.history 00000003.history 00000004.history");
     first.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let before = moment(leader).await;
     leader.sql("drop table orders; create table later as select 7 as id").await.unwrap();
@@ -67,16 +67,16 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     done(&cluster, &["restore", "--accept", "--force"]).await;
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
     leader.sql("insert into orders values (43)").await.unwrap();
-    assert_eq!(cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap().name, leader.name);
-    cluster.wait_answer(first, ORDERS, "43", PATIENCE).await.unwrap();
+    assert_eq!(cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap().name, leader.name);
+    cluster.wait_answer(first, ORDERS, "43", TIMEOUT).await.unwrap();
     let accepted = moment(leader).await;
     assert_eq!(restored(&cluster, &["--to", &accepted, "--backup", &oldest], ORDERS).await, "43");
     assert_eq!(restored(&cluster, &["--to", &after], "select id from later").await, "7");
 
     done(&cluster, &["restore", "--undo", "--force"]).await;
     assert_eq!(leader.cell("select count(*) from writes").await.unwrap(), written);
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
-    cluster.wait_answer(first, "select id from later", "7", PATIENCE).await.unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    cluster.wait_answer(first, "select id from later", "7", TIMEOUT).await.unwrap();
     assert_eq!(restored(&cluster, &["--to", &accepted], ORDERS).await, "43");
     assert_eq!(restored(&cluster, &["--to", "latest"], "select count(*) from writes").await, written);
 }
@@ -108,7 +108,7 @@ async fn a_dropped_table_is_read_from_a_copy() {
 
     leader.kill_coordinator();
     leader.start().unwrap();
-    let served = until(PATIENCE, "the copy after the restart of the daemon", async || {
+    let served = until(TIMEOUT, "the copy after the restart of the daemon", async || {
         let (_, text) = ctl(&cluster, &["backup", "list"]).await;
         Ok(Some(text).filter(|text| text.contains(" has a copy of ") && text.contains("psql -h")))
     });
@@ -157,13 +157,13 @@ async fn the_timeline_of_a_copy_is_not_used_again() {
             &[("MATRIARCH_TEST_DIES_AT".to_owned(), "restore-stopped".to_owned())],
         )
         .unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     let text = done(&cluster, &["restore", "--to", "latest"]).await;
     let of_copy = in_copy(&text, "select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)::int");
     leader.sql("create table later as select 7 as id").await.unwrap();
     assert_eq!(ctl(&cluster, &["restore", "--accept", "--force"]).await.0, Some(1));
 
-    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert!(second.timeline().await.unwrap() > of_copy.parse().unwrap(), "{of_copy}");
     assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
 }
@@ -182,16 +182,16 @@ async fn a_restore_and_its_undo_outlive_the_daemon() {
         leader.kill_coordinator();
         let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
         leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         has_backup(&cluster, leader).await;
         if work == "--accept" {
             done(&cluster, &["restore", "--to", "latest"]).await;
             leader.sql("insert into orders values (2)").await.unwrap();
         }
         assert_eq!(ctl(&cluster, &["restore", work, "--force"]).await.0, Some(1));
-        leader.wait_end(PATIENCE).await.unwrap();
+        leader.wait_end(TIMEOUT).await.unwrap();
         leader.start().unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
     }
     assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
@@ -208,16 +208,16 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     change_settings(&cluster, second, json!({"maximum_lag_on_failover": 1 << 30})).await;
     done(&cluster, &["restore", "--to", "latest"]).await;
     first.sql("create table bad ()").await.unwrap();
-    cluster.wait_answer(second, "select count(*) from bad", "0", PATIENCE).await.unwrap();
+    cluster.wait_answer(second, "select count(*) from bad", "0", TIMEOUT).await.unwrap();
     // The replica cannot go back to the fork any more.
     first.checkpoint().await.unwrap();
     first.sql("create table later ()").await.unwrap();
-    cluster.wait_answer(second, "select count(*) from later", "0", PATIENCE).await.unwrap();
+    cluster.wait_answer(second, "select count(*) from later", "0", TIMEOUT).await.unwrap();
     second.checkpoint().await.unwrap();
     let replaced = first.timeline().await.unwrap();
     second.kill();
     assert_eq!(first.send("POST", "/backups", &json!({"work": "accept"})).await.unwrap().status, 200);
-    let published = until(PATIENCE, "the new timeline in the history", async || {
+    let published = until(TIMEOUT, "the new timeline in the history", async || {
         Ok((first.get("/history").await?.json().as_array().map_or(0, Vec::len) >= replaced as usize)
             .then_some(()))
     });
@@ -225,14 +225,14 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     done(&cluster, &["backup", "check"]).await;
     first.kill();
     second.start().unwrap();
-    cluster.wait_log(second, "it still has the data from before the restore on", PATIENCE).await.unwrap();
+    cluster.wait_log(second, "it still has the data from before the restore on", TIMEOUT).await.unwrap();
     first.start().unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, first.name);
-    cluster.wait_answer(second, "select to_regclass('bad') is null", "t", PATIENCE).await.unwrap();
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, first.name);
+    cluster.wait_answer(second, "select to_regclass('bad') is null", "t", TIMEOUT).await.unwrap();
 
     let hand_over = async |from: &ClusterNode| {
         cluster.switch_over(from, &json!({"leader": from.name})).await.unwrap();
-        has_backup(&cluster, cluster.wait_healthy(PATIENCE).await.unwrap()).await;
+        has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
     };
     hand_over(first).await;
     done(&cluster, &["restore", "--to", "latest"]).await;
@@ -273,13 +273,13 @@ async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
     }
     let work = async |body: serde_json::Value, is_over: fn(&serde_json::Value) -> bool| {
         assert_eq!(leader.send("POST", "/backups", &body).await.unwrap().status, 202);
-        let over = until(PATIENCE * 10, "the end", async || {
+        let over = until(TIMEOUT * 10, "the end", async || {
             Ok(is_over(&leader.get("/backups").await?.json()).then_some(()))
         });
         cluster.explain(over.await).unwrap();
     };
     let archived = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
-    cluster.wait_answer(leader, archived, "0", PATIENCE * 10).await.unwrap();
+    cluster.wait_answer(leader, archived, "0", TIMEOUT * 10).await.unwrap();
     work(json!({"work": "full"}), |state| state["running"].is_null()).await;
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
     let before = moment(leader).await;
@@ -339,6 +339,6 @@ async fn from_repository(lost: &Cluster, repository: &std::path::Path) -> Cluste
     node.edit(&serde_saphyr::from_str(&text.replace("DATA_DIR", node.data().to_str().unwrap())).unwrap())
         .unwrap();
     node.start().unwrap();
-    cluster.wait_healthy(PATIENCE * 10).await.unwrap();
+    cluster.wait_healthy(TIMEOUT * 10).await.unwrap();
     cluster
 }

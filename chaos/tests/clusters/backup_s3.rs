@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
 use crate::backups::{
-    PATIENCE, directory, done, has_backup, moment, refused, restored, size_of_run, start_with,
+    TIMEOUT, directory, done, has_backup, moment, refused, restored, size_of_run, start_with,
 };
 
 const ORDERS: &str = "select count(*) from orders";
@@ -75,7 +75,7 @@ impl S3Server {
             Launch { program: &self.program, args: &args, env: &[], dir: &self.dir, log: &log, user: &user };
         self.child = Some(process::spawn(&start).unwrap());
         let listens = async || Ok(tokio::net::TcpStream::connect((host.as_str(), s3)).await.ok());
-        until(PATIENCE, "SeaweedFS", listens).await.unwrap();
+        until(TIMEOUT, "SeaweedFS", listens).await.unwrap();
         self
     }
 
@@ -87,7 +87,7 @@ impl S3Server {
             .arg(&self.program)
             .args([1, 2].map(|step| format!("{}:{}", self.host, self.port + step)))
             .env("HOME", &self.dir);
-        process::run(command, PATIENCE).await.unwrap();
+        process::run(command, TIMEOUT).await.unwrap();
     }
 
     fn signal(&self, signal: Signal) {

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 
 use crate::backup_drills::{change_settings, doctor, why_says};
 
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `matriarchctl`. Waits while the leader does scheduled work on the backups.
 pub async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
-    let ended = until(PATIENCE * 2, "the end of other work on the backups", async || {
+    let ended = until(TIMEOUT * 2, "the end of other work on the backups", async || {
         let ended = cluster.matriarchctl(args).await?;
         let text = ended.out + &ended.err;
         Ok((!text.contains("runs already")).then_some((ended.code, text)))
@@ -63,7 +63,7 @@ pub async fn start_with(cluster: &Cluster, settings: &Value) {
         node.edit(&json!({"bootstrap": {"dcs": settings}})).unwrap();
         node.start().unwrap();
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// The section `backup` for a repository in this directory.
@@ -86,7 +86,7 @@ pub async fn with_backups() -> (Cluster, PathBuf) {
 
 /// Waits until this node shows a backup, and nothing runs.
 pub async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
-    let found = until(PATIENCE, "a first backup", async || {
+    let found = until(TIMEOUT, "a first backup", async || {
         let state: Value = node.get("/backups").await?.json();
         let has_one = state["backups"].as_array().is_some_and(|all| !all.is_empty());
         Ok((has_one && state["running"].is_null()).then_some(state))
@@ -142,7 +142,7 @@ async fn wrong_settings_of_backups_are_named() {
 
     has_backup(&cluster, leader).await;
     cluster.patch_config(&json!({"backup": {"options": {"compres-level": "1"}}})).await.unwrap();
-    let named = until(PATIENCE, "the wrong option", async || {
+    let named = until(TIMEOUT, "the wrong option", async || {
         let (code, text) = ctl(&cluster, &["backup", "check"]).await;
         Ok((code == Some(1) && text.contains("invalid option 'compres-level'")).then_some(()))
     });
@@ -165,15 +165,15 @@ async fn an_empty_mount_point_is_no_new_repository() {
     let long_ago = json!({"drill": api::backups::DrillResult { ended: 1_000_000_000, ..Default::default() }});
     cluster.store.put(&cluster.key("matriarch/backup_results"), &long_ago.to_string()).await.unwrap();
 
-    let second = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     change_settings(&cluster, second, json!({"drill": {"schedule": "0 6 * * 0"}})).await;
-    let refusal = until(PATIENCE, "the refusal", async || {
+    let refusal = until(TIMEOUT, "the refusal", async || {
         let (code, text) = ctl(&cluster, &["backup", "check"]).await;
         Ok((code == Some(1) && text.contains("mount its volume")).then_some(()))
     });
     cluster.explain(refusal.await).unwrap();
     assert!(std::fs::read_dir(&repository).unwrap().next().is_none(), "nothing is written there");
-    let told = until(PATIENCE, "the alarm", async || {
+    let told = until(TIMEOUT, "the alarm", async || {
         let metrics = second.get("/metrics").await?.body;
         let is_told =
             |line: &str| line.starts_with("matriarch_retrying_since") && line.contains("mount its volume");

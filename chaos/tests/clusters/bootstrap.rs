@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::fake_programs::wrap;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Uses the `initdb` options and `pg_hba` lines that `matriarch --generate-config` writes.
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
@@ -61,7 +61,7 @@ async fn a_wrong_password_opens_nothing() {
                 "select 1",
             ]);
             psql.env("PGPASSWORD", password);
-            let ended = chaos::cluster::process::end_of(psql, PATIENCE).await.unwrap();
+            let ended = chaos::cluster::process::end_of(psql, TIMEOUT).await.unwrap();
             assert_eq!(ended.code == Some(0), let_in, "{host}: {ended:?}");
         }
     }
@@ -163,7 +163,7 @@ async fn members_tell_what_others_need_and_write_nothing_when_idle() {
         let key = cluster.key(&format!("members/{}", node.name));
         // If the server is too busy to answer, its state is unknown for a moment.
         let leads = node.name == leader.name;
-        let running = until(PATIENCE, "the record of a running server", async || {
+        let running = until(TIMEOUT, "the record of a running server", async || {
             let record = cluster.store.get(&key).await?.map(|record| record.value).unwrap_or_default();
             let member: Value = serde_json::from_str(&record)?;
             let well = member["state"] == "running" && (leads || member["replication_state"] == "streaming");
@@ -193,7 +193,7 @@ async fn members_tell_what_others_need_and_write_nothing_when_idle() {
 /// Waits until the store was not written to for five seconds.
 async fn quiet(cluster: &chaos::Cluster) -> anyhow::Result<u64> {
     let mut last = (cluster.store.revision().await?, dcs::Moment::now());
-    until(PATIENCE, "five seconds without a write to the store", async || {
+    until(TIMEOUT, "five seconds without a write to the store", async || {
         let revision = cluster.store.revision().await?;
         if revision != last.0 {
             last = (revision, dcs::Moment::now());
@@ -208,7 +208,7 @@ async fn quiet(cluster: &chaos::Cluster) -> anyhow::Result<u64> {
 async fn the_leader_has_a_slot_for_each_member() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let slots = until(PATIENCE, "slots in use", async || {
+    let slots = until(TIMEOUT, "slots in use", async || {
         let rows = leader.sql("select slot_name from pg_replication_slots where active order by 1").await?;
         Ok((rows.len() == replicas.len()).then_some(rows.concat()))
     });
@@ -242,7 +242,7 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     leader.sql("create table kept as select 7 as it").await.unwrap();
     for node in &cluster.nodes {
         node.kill();
-        node.wait_end(PATIENCE).await.unwrap();
+        node.wait_end(TIMEOUT).await.unwrap();
     }
     std::fs::remove_dir_all(empty.data()).unwrap();
     for key in cluster.store.keys(&cluster.key("")).await.unwrap() {
@@ -254,15 +254,14 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     empty.start().unwrap();
     let claim = cluster.key("initialize");
     let claimed =
-        until(PATIENCE, "a claim", async || Ok(cluster.store.get(&claim).await?.map(|key| key.value)));
+        until(TIMEOUT, "a claim", async || Ok(cluster.store.get(&claim).await?.map(|key| key.value)));
     assert_eq!(cluster.explain(claimed.await).unwrap(), "");
     leader.start().unwrap();
     let member = cluster.key(&format!("members/{}", leader.name));
-    let listed =
-        until(PATIENCE, "the other member", async || Ok(cluster.store.get(&member).await?.map(drop)));
+    let listed = until(TIMEOUT, "the other member", async || Ok(cluster.store.get(&member).await?.map(drop)));
     cluster.explain(listed.await).unwrap();
     std::fs::write(other_is_back, "").unwrap();
-    let back = cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    let back = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert_eq!(back.name, leader.name);
     assert_eq!(back.cell("select it from kept").await.unwrap(), "7");
     let said = format!("not creating a cluster: {} has data of one", leader.name);

@@ -8,7 +8,7 @@ use chaos::{SharedCluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
     Spec::tested(3)
@@ -23,12 +23,12 @@ async fn a_patch_reaches_every_node_and_local_values_win() {
     let parameters = json!({"maintenance_work_mem": "33MB", "work_mem": "9MB"});
     cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await.unwrap();
     for node in &cluster.nodes {
-        let applied = until(PATIENCE, "the new value", async || {
+        let applied = until(TIMEOUT, "the new value", async || {
             Ok((node.cell("show maintenance_work_mem").await? == "33MB").then_some(()))
         });
         cluster.explain(applied.await).unwrap();
         assert_eq!(node.cell("show work_mem").await.unwrap(), "7MB");
-        let cached = until(PATIENCE, "the cached configuration", async || {
+        let cached = until(TIMEOUT, "the cached configuration", async || {
             let text = std::fs::read_to_string(node.data().join("patroni.dynamic.json"))?;
             let value: Value = serde_json::from_str(&text)?;
             Ok((value["postgresql"]["parameters"]["maintenance_work_mem"] == "33MB").then_some(()))
@@ -38,12 +38,12 @@ async fn a_patch_reaches_every_node_and_local_values_win() {
     let gone = json!({"maintenance_work_mem": null, "work_mem": null});
     cluster.patch_config(&json!({"postgresql": {"parameters": gone}})).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
-    let without = until(PATIENCE, "the configuration without it", async || {
+    let without = until(TIMEOUT, "the configuration without it", async || {
         let config = leader.get("/config").await?.json();
         Ok(config["postgresql"]["parameters"].get("maintenance_work_mem").is_none().then_some(()))
     });
     cluster.explain(without.await).unwrap();
-    let applied = until(PATIENCE, "the default again", async || {
+    let applied = until(TIMEOUT, "the default again", async || {
         Ok((leader.cell("show maintenance_work_mem").await? == "64MB").then_some(()))
     });
     cluster.explain(applied.await).unwrap();
@@ -60,7 +60,7 @@ async fn parameters_that_need_a_restart_wait_for_it() {
     assert_eq!(leader.cell("show max_connections").await.unwrap(), "50");
     cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": "60"}}})).await.unwrap();
     for node in &cluster.nodes {
-        let flagged = until(PATIENCE, "the pending restart", async || {
+        let flagged = until(TIMEOUT, "the pending restart", async || {
             let status = node.get("/patroni").await?.json();
             Ok((status["pending_restart"] == true).then_some(status))
         });
@@ -76,12 +76,12 @@ async fn parameters_that_need_a_restart_wait_for_it() {
         assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"), "{}", node.name);
         assert_ne!(node.cell("select pg_postmaster_start_time()").await.unwrap(), before);
         assert_eq!(node.cell("show max_connections").await.unwrap(), "60");
-        let done = until(PATIENCE, "the end of the pending restart", async || {
+        let done = until(TIMEOUT, "the end of the pending restart", async || {
             Ok(node.get("/patroni").await?.json().get("pending_restart").is_none().then_some(()))
         });
         cluster.explain(done.await).unwrap();
     }
-    let still = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let still = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(still.name, leader.name, "a restart of the leader is no failover");
 }
 
@@ -143,7 +143,7 @@ async fn a_reload_reads_the_file_again() {
     node.edit(&json!({"tags": {"rack": "b7"}, "postgresql": {"parameters": {"work_mem": "8MB"}}})).unwrap();
     let answer = node.send("POST", "/reload", &json!({})).await.unwrap();
     assert_eq!(answer.status, 202, "{}", answer.body);
-    let applied = until(PATIENCE, "the new file", async || {
+    let applied = until(TIMEOUT, "the new file", async || {
         let tags = node.get("/patroni").await?.json()["tags"]["rack"] == "b7";
         Ok((tags && node.cell("show work_mem").await? == "8MB").then_some(()))
     });
@@ -158,7 +158,7 @@ async fn a_reload_reads_the_file_again() {
     node.edit(&json!({"tags": null, "postgresql": {"parameters": {"work_mem": "7MB"}, "pg_hba": rules}}))
         .unwrap();
     node.signal(Signal::HUP);
-    let applied = until(PATIENCE, "the file after SIGHUP", async || {
+    let applied = until(TIMEOUT, "the file after SIGHUP", async || {
         let text = std::fs::read_to_string(node.data().join("pg_hba.conf"))?;
         let rules = text.contains("local nobody nobody reject");
         Ok((rules && node.cell("show work_mem").await? == "7MB").then_some(()))
@@ -176,10 +176,10 @@ async fn a_file_that_has_changed_between_two_daemons_is_applied() {
         node.edit(&json!({"postgresql": {"parameters": {"temp_buffers": "9MB"}}})).unwrap();
         let ended = cluster.matriarchctl(&["handover", "demo", &node.name, "--force"]).await.unwrap();
         assert_eq!(ended.code, Some(0), "{ended:?}");
-        node.wait_end(PATIENCE).await.unwrap();
+        node.wait_end(TIMEOUT).await.unwrap();
         node.start().unwrap();
-        cluster.wait_answer(node, "show temp_buffers", "9MB", PATIENCE).await.unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_answer(node, "show temp_buffers", "9MB", TIMEOUT).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(node.postmaster(), postmaster);
     }
 }
@@ -199,7 +199,7 @@ async fn another_port_waits_for_a_restart() {
         assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     };
     let published = async |port: u16| {
-        let told = until(PATIENCE, "the address that others are told", async || {
+        let told = until(TIMEOUT, "the address that others are told", async || {
             let record = cluster.store.get(&cluster.key(&format!("members/{}", node.name))).await?;
             let there = format!("postgres://{}/", place(port));
             Ok(record.filter(|record| record.value.contains(&there)).map(drop))
@@ -209,32 +209,32 @@ async fn another_port_waits_for_a_restart() {
     let other = at.port() + 1;
     let new = other.to_string();
     move_to(other).await;
-    let pending = until(PATIENCE, "the pending restart", async || {
+    let pending = until(TIMEOUT, "the pending restart", async || {
         let status = node.get("/patroni").await?.json();
         Ok((status["pending_restart_reason"]["port"]["new_value"].as_str() == Some(new.as_str()))
             .then_some(()))
     });
     cluster.explain(pending.await).unwrap();
     let serves =
-        until(PATIENCE, "the replica", async || Ok((node.code("/replica").await == 200).then_some(())));
+        until(TIMEOUT, "the replica", async || Ok((node.code("/replica").await == 200).then_some(())));
     cluster.explain(serves.await).unwrap();
     published(at.port()).await;
 
     assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
     published(other).await;
     let there =
-        until(PATIENCE, "the replica there", async || Ok((node.code("/replica").await == 200).then_some(())));
+        until(TIMEOUT, "the replica there", async || Ok((node.code("/replica").await == 200).then_some(())));
     cluster.explain(there.await).unwrap();
     move_to(at.port()).await;
     assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
-    cluster.explain(cluster.wait_streaming(node, leader, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(node, leader, TIMEOUT).await).unwrap();
 
     // An additional address needs a restart too.
     let more = format!("{},127.0.0.1:{}", at.ip(), at.port());
     node.edit(&json!({"postgresql": {"listen": more}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     // The node can report this only if it still reaches its server.
-    let pending = until(PATIENCE, "the pending restart for one more address", async || {
+    let pending = until(TIMEOUT, "the pending restart for one more address", async || {
         let status = node.get("/patroni").await?.json();
         Ok(status["pending_restart_reason"].get("listen_addresses").map(|_| ()))
     });
@@ -271,11 +271,11 @@ async fn an_alter_system_is_found_out_after_a_reload() {
         let status = node.get("/patroni").await?.json();
         anyhow::Ok(status["pending_restart_reason"].get("max_files_per_process").cloned())
     };
-    let values = cluster.explain(until(PATIENCE, "the pending restart", reason).await).unwrap();
+    let values = cluster.explain(until(TIMEOUT, "the pending restart", reason).await).unwrap();
     assert_eq!((&values["old_value"], &values["new_value"]), (&json!(before), &json!("777")));
     node.sql(&format!("alter system set max_files_per_process = {before}")).await.unwrap();
     node.signal(Signal::HUP);
-    let done = until(PATIENCE, "the end of the pending restart", async || {
+    let done = until(TIMEOUT, "the end of the pending restart", async || {
         Ok(reason().await?.is_none().then_some(()))
     });
     cluster.explain(done.await).unwrap();
@@ -290,7 +290,7 @@ async fn the_leader_restores_the_shared_configuration() {
     let key = cluster.key("config");
     let before: Value = serde_json::from_str(&cluster.store.get(&key).await.unwrap().unwrap().value).unwrap();
     let restored = async || {
-        let back = until(PATIENCE, "the configuration again", async || {
+        let back = until(TIMEOUT, "the configuration again", async || {
             let value = cluster.store.get(&key).await?.map(|found| found.value).unwrap_or_default();
             Ok((serde_json::from_str::<Value>(&value).ok().as_ref() == Some(&before)).then_some(()))
         });
@@ -312,7 +312,7 @@ async fn a_put_replaces_everything() {
     let mut other = before.clone();
     other["maximum_lag_on_failover"] = json!(2_000_000);
     assert_eq!(leader.send("PUT", "/config", &other).await.unwrap().status, 200);
-    let told = until(PATIENCE, "the new configuration", async || {
+    let told = until(TIMEOUT, "the new configuration", async || {
         Ok((leader.get("/config").await?.json() == other).then_some(()))
     });
     cluster.explain(told.await).unwrap();

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use crate::THREE;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops a replica, so that it can be started with a mistake.
 async fn stopped_replica(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
     let (_, replicas) = cluster.roles().await?;
     let replica = replicas.first().copied().ok_or_else(|| anyhow::anyhow!("no replica"))?;
-    replica.stop(PATIENCE).await?;
+    replica.stop(TIMEOUT).await?;
     Ok(replica)
 }
 
@@ -45,7 +45,7 @@ async fn refused_in(
     let before = node.log();
     node.edit(wrong)?;
     node.start()?;
-    let status = node.wait_end(PATIENCE).await?;
+    let status = node.wait_end(TIMEOUT).await?;
     let said = said_since(node, &before);
     anyhow::ensure!(status == Some(1), "it ended with {status:?}: {said}");
     if let Some(scope) = wrong["scope"].as_str() {
@@ -64,7 +64,7 @@ async fn refused_in(
     );
     node.edit(right)?;
     node.start()?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     anyhow::ensure!(leader.postmaster() == postmaster, "the leader was disturbed");
     Ok(())
 }
@@ -98,10 +98,10 @@ async fn a_new_node_with_the_slot_name_of_a_member_is_refused() {
     let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 2)).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     first.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     second.edit(&json!({"name": "N1"})).unwrap();
     second.start().unwrap();
-    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert_eq!(second.wait_end(TIMEOUT).await.unwrap(), Some(1));
     assert!(second.log().contains("N1 and n1 give the same slot name"), "{}", second.log());
     assert!(!second.data().join("PG_VERSION").exists());
 }
@@ -174,15 +174,15 @@ async fn a_store_that_does_not_answer_is_waited_for() {
     };
     node.edit(&elsewhere).unwrap();
     node.start().unwrap();
-    let waits = until(PATIENCE, "a word about the store", async || {
+    let waits = until(TIMEOUT, "a word about the store", async || {
         Ok(said_since(node, &before).contains(waiting).then_some(()))
     });
     waits.await.unwrap();
-    assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     assert_eq!(node.postmaster(), None);
     std::fs::write(node.file(), hosts).unwrap();
     node.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A wrong replication password is logged with the error of Postgres. After the correction a reload
@@ -199,7 +199,7 @@ async fn a_wrong_password_is_named_and_put_right_by_a_reload() {
     // The daemon must not pass PGPASSWORD on to its programs. With it they could log in.
     let exported = [("PGPASSWORD".to_owned(), password.to_owned())];
     node.start_with(&[node.file().display().to_string()], &exported).unwrap();
-    let told = until(PATIENCE, "a word about the password", async || {
+    let told = until(TIMEOUT, "a word about the password", async || {
         Ok(said_since(node, &before)
             .contains("password authentication failed for user \"replicator\"")
             .then_some(()))
@@ -209,7 +209,7 @@ async fn a_wrong_password_is_named_and_put_right_by_a_reload() {
     assert!(!node.data().join("PG_VERSION").exists(), "something half made was put in place");
     node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": password}}}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    cluster.explain(cluster.wait_streaming(node, leader, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(node, leader, TIMEOUT).await).unwrap();
 }
 
 /// A running replica that the leader refuses logs the reason from its own Postgres log.
@@ -222,7 +222,7 @@ async fn a_replica_that_receives_nothing_says_why() {
     node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": "guess"}}}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
-    let told = until(PATIENCE, "a word about the password", async || {
+    let told = until(TIMEOUT, "a word about the password", async || {
         let said = said_since(node, &before);
         let line = said.lines().find(|line| line.contains("this standby has received nothing"));
         Ok(line.filter(|line| line.contains("password authentication failed for user")).map(drop))
@@ -230,7 +230,7 @@ async fn a_replica_that_receives_nothing_says_why() {
     cluster.explain(told.await).unwrap();
     node.edit(&json!({"postgresql": {"authentication": {"replication": {"password": password}}}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    cluster.explain(cluster.wait_streaming(node, leader, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(node, leader, TIMEOUT).await).unwrap();
 }
 
 /// If the port of Postgres is in use, the node finds out before it creates a cluster.
@@ -240,13 +240,13 @@ async fn a_port_that_postgres_cannot_have_is_refused() {
     let node = &cluster.nodes[0];
     let taken = std::net::TcpListener::bind(node.postgres).unwrap();
     node.start().unwrap();
-    assert_eq!(node.wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert_eq!(node.wait_end(TIMEOUT).await.unwrap(), Some(1));
     let said = format!("postgresql.listen: {} is already in use: stop what listens there", node.postgres);
     assert!(node.whole_log().contains(&said), "{}", node.whole_log());
     assert!(!node.data().join("PG_VERSION").exists());
     drop(taken);
     node.start().unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
 }
 
 /// etcd refuses the node's password, or requires one that is not configured. The node exits and
@@ -261,7 +261,7 @@ async fn a_store_that_refuses_the_password_is_named() {
         let before = node.log();
         node.edit(&json!({"etcd3": login})).unwrap();
         node.start().unwrap();
-        assert_eq!(node.wait_end(PATIENCE).await.unwrap(), Some(1), "{}", node.log());
+        assert_eq!(node.wait_end(TIMEOUT).await.unwrap(), Some(1), "{}", node.log());
         let said = said_since(node, &before);
         assert!(said.contains("etcd refused user and password"), "{said}");
         assert!(said.contains("correct them in the section etcd3"), "{said}");
@@ -270,6 +270,6 @@ async fn a_store_that_refuses_the_password_is_named() {
     }
     node.edit(&json!({"etcd3": {"password": "right"}})).unwrap();
     node.start().unwrap();
-    let leads = until(PATIENCE, "a primary", async || Ok((node.code("/primary").await == 200).then_some(())));
+    let leads = until(TIMEOUT, "a primary", async || Ok((node.code("/primary").await == 200).then_some(())));
     cluster.explain(leads.await).unwrap();
 }

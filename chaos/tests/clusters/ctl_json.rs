@@ -7,7 +7,7 @@ use std::time::Duration;
 use chaos::{Cluster, Spec, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Commands that print a table.
 const TABLES: &[&str] = &[
@@ -90,7 +90,7 @@ async fn every_command_prints_json() {
     let cluster = Cluster::healthy(Spec::embedded(3)).await.unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
     for (name, arguments, status) in COMMANDS {
-        let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+        let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
         let replica = cluster.others(leader)[0];
         let real = |word: &'static str| match word {
             "CLUSTER" => scope.as_str(),
@@ -100,7 +100,7 @@ async fn every_command_prints_json() {
         let mut words: Vec<&str> = name.split(' ').chain(arguments.split_whitespace()).map(real).collect();
         words.extend(["--format", "json"]);
         // A member may still have other work, for example after a switchover.
-        let ended = until(PATIENCE, name, async || {
+        let ended = until(TIMEOUT, name, async || {
             let ended = cluster.matriarchctl(&words).await?;
             let busy = ended.code != Some(0) && ended.out.contains("already in progress");
             Ok((!busy).then_some(ended))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Creates a directory that the user of every node can write to.
 pub fn shared(cluster: &Cluster, name: &str) -> PathBuf {
@@ -45,7 +45,7 @@ pub async fn as_operator(line: &str) {
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", line]).current_dir("/");
     chaos::cluster::user::RunAs::choose().unwrap().apply(&mut shell);
-    chaos::cluster::process::run(shell, PATIENCE).await.unwrap();
+    chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
 }
 
 /// A backup and a WAL archive of an old cluster. Row 1 is in the backup, row 2 was written before
@@ -65,24 +65,24 @@ async fn remains() -> OldClusterBackup {
         json!({"archive_mode": "on", "archive_command": format!("cp %p {}/%f", archive.display())});
     source.edit(&json!({"postgresql": {"parameters": archiving}})).unwrap();
     source.start().unwrap();
-    old.wait_healthy(PATIENCE).await.unwrap();
+    old.wait_healthy(TIMEOUT).await.unwrap();
     source.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
     let backup = shared(&old, "backup").join("base");
     let make = format!("{} -X none && chmod -R a+rX {}", backup_of(&old, source, &backup), backup.display());
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", &make]);
-    chaos::cluster::process::run(shell, PATIENCE).await.unwrap();
+    chaos::cluster::process::run(shell, TIMEOUT).await.unwrap();
     source.sql("insert into kept values (2)").await.unwrap();
     source.sql("select pg_create_restore_point('here')").await.unwrap();
     source.sql("insert into kept values (3)").await.unwrap();
     let last = source.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
-    let archived = until(PATIENCE, "the archive", async || {
+    let archived = until(TIMEOUT, "the archive", async || {
         let sql = format!("select last_archived_wal >= '{last}' from pg_stat_archiver");
         Ok((source.cell(&sql).await? == "t").then_some(()))
     });
     old.explain(archived.await).unwrap();
     let identity = source.cell("select system_identifier from pg_control_system()").await.unwrap();
-    source.stop(PATIENCE).await.unwrap();
+    source.stop(TIMEOUT).await.unwrap();
     OldClusterBackup { cluster: old, archive, backup, identity }
 }
 
@@ -116,7 +116,7 @@ async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
     }}))
     .unwrap();
     n1.start().unwrap();
-    let shown = until(PATIENCE, "its state", async || {
+    let shown = until(TIMEOUT, "its state", async || {
         let told = n1.get("/patroni").await.ok().map(|answer| answer.body);
         Ok(told.filter(|body| body.contains("\"running custom bootstrap script\"")))
     });
@@ -124,15 +124,11 @@ async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
     std::fs::write(&seen, "").unwrap();
     // Before the final server runs, no client can connect, not even the superuser.
     let since = "select pg_postmaster_start_time()";
-    let first = until(PATIENCE, "the first client", async || Ok(n1.cell(since).await.ok())).await;
+    let first = until(TIMEOUT, "the first client", async || Ok(n1.cell(since).await.ok())).await;
     let first = new.explain(first).unwrap();
-    new.explain(new.wait_leader(&[], PATIENCE).await).unwrap();
+    new.explain(new.wait_leader(&[], TIMEOUT).await).unwrap();
     let leads =
-        until(
-            PATIENCE,
-            "the restored primary",
-            async || Ok((n1.code("/primary").await == 200).then_some(())),
-        );
+        until(TIMEOUT, "the restored primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
     new.explain(leads.await).unwrap();
     assert_eq!(n1.cell(since).await.unwrap(), first);
     let words = std::fs::read_to_string(&arguments).unwrap();
@@ -145,7 +141,7 @@ async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
     let initialize = new.store.get(&new.key("initialize")).await.unwrap().unwrap();
     assert_eq!(initialize.value, identity);
     n2.start().unwrap();
-    new.explain(new.wait_healthy(PATIENCE).await).unwrap();
+    new.explain(new.wait_healthy(TIMEOUT).await).unwrap();
 }
 
 /// With `keep_existing_recovery_conf` the recovery uses the settings that the restore tool has
@@ -168,7 +164,7 @@ async fn recovery_settings_of_a_restore_tool_are_kept() {
     }}))
     .unwrap();
     node.start().unwrap();
-    let leads = until(PATIENCE, "the restored primary", async || {
+    let leads = until(TIMEOUT, "the restored primary", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });
     new.explain(leads.await).unwrap();
@@ -191,7 +187,7 @@ async fn a_backup_restored_by_hand_recovers_before_it_leads() {
     ))
     .await;
     node.start().unwrap();
-    let paused = until(PATIENCE, "the pause", async || {
+    let paused = until(TIMEOUT, "the pause", async || {
         Ok(node.log().contains("paused at its recovery target").then_some(()))
     });
     new.explain(paused.await).unwrap();
@@ -203,7 +199,7 @@ async fn a_backup_restored_by_hand_recovers_before_it_leads() {
     );
     as_operator(&format!("test $({psql} 'select count(*) from kept' postgres) = 2")).await;
     as_operator(&format!("{psql} 'select pg_wal_replay_resume()' postgres")).await;
-    let leads = until(PATIENCE, "the restored primary", async || {
+    let leads = until(TIMEOUT, "the restored primary", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });
     new.explain(leads.await).unwrap();
@@ -224,7 +220,7 @@ async fn a_failing_bootstrap_method_leaves_no_cluster() {
     );
     node.edit(&json!({"bootstrap": {"method": "half", "half": {"command": half}}})).unwrap();
     node.start().unwrap();
-    assert_eq!(node.wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert_eq!(node.wait_end(TIMEOUT).await.unwrap(), Some(1));
     assert!(cluster.store.get(&cluster.key("initialize")).await.unwrap().is_none());
     assert!(node.log().contains("the bootstrap method half failed"), "{}", node.log());
 }
@@ -236,7 +232,7 @@ async fn a_replica_is_made_by_the_first_method_that_succeeds() {
     let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 3)).await.unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     for node in [n2, n3] {
         let said = node.dir.join("said.txt");
         let (said, data) = (said.display(), data(node).display().to_string());
@@ -252,7 +248,7 @@ async fn a_replica_is_made_by_the_first_method_that_succeeds() {
         .unwrap();
         node.start().unwrap();
     }
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     let said = |node: &ClusterNode| std::fs::read_to_string(node.dir.join("said.txt")).unwrap();
     let lines = said(n2);
     let (first, second) = lines.trim().split_once('\n').unwrap();
@@ -263,8 +259,8 @@ async fn a_replica_is_made_by_the_first_method_that_succeeds() {
     );
     assert_eq!(second, "copies --only=this");
     assert_eq!(said(n3).lines().count(), 1);
-    cluster.wait_log(n2, "replica has been created using copies", PATIENCE).await.unwrap();
-    cluster.wait_log(n3, "replica has been created using basebackup", PATIENCE).await.unwrap();
+    cluster.wait_log(n2, "replica has been created using copies", TIMEOUT).await.unwrap();
+    cluster.wait_log(n3, "replica has been created using basebackup", TIMEOUT).await.unwrap();
 }
 
 /// A method with `no_leader` creates a replica without a leader and without a connection string.
@@ -277,16 +273,16 @@ async fn a_replica_is_restored_without_a_leader() {
     let cluster = Cluster::in_slot(Spec::new(HaProgram::tested(), 3).dcs(&lag)).await.unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     let writable =
-        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
     cluster.explain(writable.await).unwrap();
     n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
     let backup = shared(&cluster, "backup").join("base");
     let make =
         format!("{} -X stream && chmod -R a+rX {}", backup_of(&cluster, n1, &backup), backup.display());
     as_operator(&make).await;
-    assert_eq!(n1.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(n1.stop(TIMEOUT).await.unwrap(), Some(0));
 
     let said = n2.dir.join("said.txt");
     let restore = format!(
@@ -303,7 +299,7 @@ async fn a_replica_is_restored_without_a_leader() {
     .unwrap();
     n2.start().unwrap();
     let leads =
-        until(PATIENCE, "the restored leader", async || Ok((n2.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "the restored leader", async || Ok((n2.code("/primary").await == 200).then_some(())));
     cluster.explain(leads.await).unwrap();
     assert_eq!(n2.cell("select count(*) from kept").await.unwrap(), "1");
     let words = || std::fs::read_to_string(&said).unwrap();
@@ -315,15 +311,15 @@ async fn a_replica_is_restored_without_a_leader() {
     }}))
     .unwrap();
     n3.start().unwrap();
-    cluster.explain(cluster.wait_streaming(n3, n2, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(n3, n2, TIMEOUT).await).unwrap();
     let tried = || std::fs::read_to_string(n3.dir.join("tried")).unwrap().lines().count();
     assert_eq!(tried(), 1);
     n3.reinitialize(&json!({"from_leader": true})).await.unwrap();
-    let copied = until(PATIENCE, "the new copy", async || {
+    let copied = until(TIMEOUT, "the new copy", async || {
         Ok(n3.log().contains("a new copy has taken the place of the data directory").then_some(()))
     });
     cluster.explain(copied.await).unwrap();
-    cluster.explain(cluster.wait_streaming(n3, n2, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(n3, n2, TIMEOUT).await).unwrap();
     assert_eq!(tried(), 1);
 }
 
@@ -360,9 +356,9 @@ async fn pgbackrest_archives_and_makes_replicas() {
         .unwrap();
     }
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     let writable =
-        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(())));
     cluster.explain(writable.await).unwrap();
     as_operator(&format!("{} stanza-create", call(n1))).await;
     n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
@@ -370,14 +366,14 @@ async fn pgbackrest_archives_and_makes_replicas() {
     n1.sql("insert into kept values (2)").await.unwrap();
 
     n2.start().unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert!(n2.log().contains("replica has been created using pgbackrest"), "{}", n2.log());
-    cluster.wait_answer(n2, "select count(*) from kept", "2", PATIENCE).await.unwrap();
+    cluster.wait_answer(n2, "select count(*) from kept", "2", TIMEOUT).await.unwrap();
 
     cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     let last = n2.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
-    let archived = until(PATIENCE, "the archive of the new leader", async || {
+    let archived = until(TIMEOUT, "the archive of the new leader", async || {
         let sql = format!("select last_archived_wal >= '{last}' from pg_stat_archiver");
         Ok((n2.cell(&sql).await? == "t").then_some(()))
     });

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::custom_methods;
 use crate::quarantine::{ALICE, SCOPE, last, reinitialize, users};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A backup counts as a copy of older data after a server that was restored from it streams. Then the
 /// node frees an old entry that lacked a copy.
@@ -34,10 +34,10 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
     .unwrap();
     let whole = async {
         n1.start()?;
-        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
+        until(TIMEOUT, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
         custom_methods::as_operator(&make).await;
         n2.start()?;
-        cluster.wait_healthy(PATIENCE).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         reinitialize(&cluster, n2, n1).await;
         let entry = last(n2).await?;
         // There are only two copies, the leader and this node's own server. The backup is too old
@@ -49,7 +49,7 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
         custom_methods::as_operator(&make).await;
         reinitialize(&cluster, n2, n1).await;
         let before = n2.log().matches("that backup counts as a copy").count();
-        let passed = until(2 * PATIENCE, "the end of the backup's test", async || {
+        let passed = until(2 * TIMEOUT, "the end of the backup's test", async || {
             let over =
                 std::fs::read_to_string(n2.data().with_extension("restored"))?.contains("\"open\":null");
             // The node records the result first and logs it afterwards.
@@ -59,7 +59,7 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
         passed.await?;
         // There are enough copies now, and the quarantine has a newer entry.
         let freed = format!("{entry} was freed");
-        until(PATIENCE, "the node to free the older entry", async || {
+        until(TIMEOUT, "the node to free the older entry", async || {
             Ok(n2.log().contains(&freed).then_some(()))
         })
         .await?;
@@ -79,7 +79,7 @@ async fn a_clone_reports_its_progress() {
     let replica = replicas[0];
     replica.reinitialize(&json!({})).await.unwrap();
     let is_told = |text: &str| text.contains(" MB/s, ") && text.contains(" s left");
-    let told = until(PATIENCE, "the rate of the copy", async || {
+    let told = until(TIMEOUT, "the rate of the copy", async || {
         let said = replica.get("/patroni").await?.json();
         Ok(said["patroni"]["copying"].as_str().is_some_and(is_told).then_some(()))
     });
@@ -87,7 +87,7 @@ async fn a_clone_reports_its_progress() {
     let listed = cluster.matriarchctl(&["list"]).await.unwrap();
     let row = listed.out.lines().find(|line| line.contains(&format!("| {} ", replica.name)));
     assert!(listed.out.contains("| Copying ") && row.is_some_and(is_told), "{listed:?}");
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert!(replica.log().lines().any(is_told), "{}", replica.log());
     assert!(replica.get("/patroni").await.unwrap().json()["patroni"]["copying"].is_null());
 }
@@ -101,7 +101,7 @@ async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
     let [source, copy] = replicas[..] else { panic!("two replicas") };
     source.edit(&json!({"tags": {"clonefrom": true}})).unwrap();
     source.signal(Signal::HUP);
-    let offered = until(PATIENCE, "the tag in the view of the one that copies", async || {
+    let offered = until(TIMEOUT, "the tag in the view of the one that copies", async || {
         Ok(copy.get("/cluster").await?.body.contains("clonefrom").then_some(()))
     });
     cluster.explain(offered.await).unwrap();

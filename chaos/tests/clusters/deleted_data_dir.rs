@@ -8,7 +8,7 @@ use chaos::cluster::process;
 use chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ALARM: &str = "something deletes this data directory";
 
 /// A file next to the data directory with this suffix.
@@ -20,12 +20,12 @@ async fn removed(node: &ClusterNode, what: &str) -> anyhow::Result<()> {
     let mut rm = Command::new("/bin/rm");
     rm.arg("-rf").arg(node.data().join(what));
     // Postgres may still write to the directory, so rm can fail.
-    process::end_of(rm, PATIENCE).await?;
+    process::end_of(rm, TIMEOUT).await?;
     Ok(())
 }
 
 async fn told_once(node: &ClusterNode) -> anyhow::Result<()> {
-    until(PATIENCE, "the alarm", async || Ok(node.log().contains(ALARM).then_some(()))).await?;
+    until(TIMEOUT, "the alarm", async || Ok(node.log().contains(ALARM).then_some(()))).await?;
     anyhow::ensure!(node.log().matches(ALARM).count() == 1, "told more than once");
     Ok(())
 }
@@ -33,9 +33,9 @@ async fn told_once(node: &ClusterNode) -> anyhow::Result<()> {
 /// Only `PG_VERSION` is deleted. The server still works, so only the daemon's check can notice it.
 async fn one_file(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()> {
     removed(leader, "PG_VERSION").await?;
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
     told_once(leader).await?;
-    let waits = until(PATIENCE, "a node that waits for people", async || {
+    let waits = until(TIMEOUT, "a node that waits for people", async || {
         let said = "PG_VERSION was removed under the running primary: nothing is written over";
         Ok(leader.log().contains(said).then_some(()))
     });
@@ -44,11 +44,11 @@ async fn one_file(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()>
     // An operator restores the saved file, and the node continues by itself.
     let mut copy = Command::new("cp");
     copy.arg("-p").arg(beside(leader, ".vanished-PG_VERSION")).arg(leader.data().join("PG_VERSION"));
-    process::run(copy, PATIENCE).await?;
-    cluster.wait_streaming(leader, next, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    process::run(copy, TIMEOUT).await?;
+    cluster.wait_streaming(leader, next, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let clear = async || Ok((!beside(leader, ".vanished").exists()).then_some(()));
-    until(PATIENCE, "the mark to go", clear).await
+    until(TIMEOUT, "the mark to go", clear).await
 }
 
 /// The whole directory is deleted.
@@ -56,14 +56,14 @@ async fn everything(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<(
     let control = std::fs::read(leader.data().join("global/pg_control"))?;
     let alarms = leader.log().matches(ALARM).count();
     removed(leader, "").await?;
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
-    let told = until(PATIENCE, "one more alarm", async || {
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
+    let told = until(TIMEOUT, "one more alarm", async || {
         Ok((leader.log().matches(ALARM).count() == alarms + 1).then_some(()))
     });
     told.await?;
     let saved = std::fs::read(beside(leader, ".vanished-pg_control"))?;
     anyhow::ensure!(saved.len() == control.len() && saved[..8] == control[..8], "another control file");
-    let waits = until(PATIENCE, "a node that waits for people", async || {
+    let waits = until(TIMEOUT, "a node that waits for people", async || {
         let why = leader.get("/why").await?.body;
         Ok(why.contains("was removed under the running primary").then_some(()))
     });
@@ -73,24 +73,24 @@ async fn everything(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<(
         "something was made over the evidence"
     );
     // An operator moves the rest aside and requests a reinitialization.
-    leader.stop(PATIENCE).await?;
+    leader.stop(TIMEOUT).await?;
     if leader.data().exists() {
         #[allow(clippy::disallowed_methods, reason = "the test plays the operator")]
         std::fs::rename(leader.data(), leader.dir.join("left"))?;
     }
     leader.start()?;
-    let asked = until(PATIENCE, "a new copy that was asked for", async || {
+    let asked = until(TIMEOUT, "a new copy that was asked for", async || {
         Ok((leader.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
     });
     asked.await?;
-    cluster.wait_streaming(leader, next, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_streaming(leader, next, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(())
 }
 
 /// The leader, as soon as the sync key names a standby that may take over.
 async fn backed(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
-    until(PATIENCE, "a leader and its synchronous standby", async || {
+    until(TIMEOUT, "a leader and its synchronous standby", async || {
         let Some(leader) = cluster.leader().await else { return Ok(None) };
         let record = cluster.store.get(&cluster.key("sync")).await?;
         let record: Value = record.and_then(|key| serde_json::from_str(&key.value).ok()).unwrap_or_default();
@@ -102,7 +102,7 @@ async fn backed(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
 
 async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await?;
-    until(PATIENCE, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
+    until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
     one_file(cluster, backed(cluster).await?).await?;
     everything(cluster, backed(cluster).await?).await?;
     let verdict = workload.verdict(cluster.roles().await?.0.postgres).await?;
@@ -128,8 +128,8 @@ async fn a_control_file_that_is_written_over_is_written_anew() {
     let before = head().unwrap();
     let mut over = std::fs::OpenOptions::new().write(true).open(&file).unwrap();
     std::io::Write::write_all(&mut over, &[0; 512]).unwrap();
-    let anew = until(PATIENCE, "the control file", async || Ok((head()? == before).then_some(())));
+    let anew = until(TIMEOUT, "the control file", async || Ok((head()? == before).then_some(())));
     cluster.explain(anew.await).unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     assert_eq!(leader.postmaster(), postmaster, "{}", cluster.report());
 }

@@ -12,7 +12,7 @@ use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends of files that the running daemon may create at any time. It replaces its files with temporary
 /// ones.
@@ -24,7 +24,7 @@ async fn doctor(program: &Path, node: &ClusterNode) -> ProgramOutput {
     let mut command = Command::new(program);
     command.arg("doctor").arg(node.file()).current_dir("/tmp");
     RunAs::choose().unwrap().apply(&mut command);
-    end_of(command, PATIENCE).await.unwrap()
+    end_of(command, TIMEOUT).await.unwrap()
 }
 
 fn names(node: &ClusterNode) -> BTreeSet<String> {
@@ -102,7 +102,7 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
     let matriarch = cluster.binary("matriarch");
     let (leader, others) = cluster.roles().await.unwrap();
     let says = async |words: &str| {
-        let said = until(PATIENCE, words, async || {
+        let said = until(TIMEOUT, words, async || {
             let said = doctor(&matriarch, leader).await;
             Ok(said.out.contains(words).then_some(said))
         });

@@ -11,7 +11,7 @@ use chaos::{Cluster, Spec, until};
 use dcs::Moment;
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs the drill with a built-in fault. Returns its result and its transcript.
 async fn played(plant: Option<&str>) -> (ProgramOutput, String) {
@@ -22,7 +22,7 @@ async fn played(plant: Option<&str>) -> (ProgramOutput, String) {
     let mut command = Command::new(&tools.chaos);
     command.arg("gitlab-2017").arg("--to").arg(&file).env("MATRIARCH_CHAOS_NO_BUILD", "1");
     command.args(plant.map(|plant| format!("--plant={plant}")));
-    let ended = process::end_of(command, PATIENCE).await.unwrap();
+    let ended = process::end_of(command, TIMEOUT).await.unwrap();
     (ended, std::fs::read_to_string(file).unwrap())
 }
 
@@ -77,7 +77,7 @@ async fn prompts_change_with_the_roles() {
     let (one, other) =
         (Operator::on(&cluster, leader).await.unwrap(), Operator::on(&cluster, replicas[0]).await.unwrap());
     let show = async |first: &str, second: &str| {
-        let both = until(PATIENCE, "both prompts", async || {
+        let both = until(TIMEOUT, "both prompts", async || {
             let (one, other) = (one.prompt().await?, other.prompt().await?);
             Ok((one.contains(first) && other.contains(second)).then_some(()))
         });

@@ -14,7 +14,7 @@ use dcs::Moment;
 use serde_json::{Value, json};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
 
@@ -28,7 +28,7 @@ async fn three_nodes_keep_their_store_themselves() {
     let roles = |role: &str| listed.iter().filter(|row| row["Role"] == role).count();
     assert_eq!((roles("Leader"), roles("Replica")), (1, 2), "{listed:?}");
 
-    let complete = until(PATIENCE, "a leader and two voters, all reachable", async || {
+    let complete = until(TIMEOUT, "a leader and two voters, all reachable", async || {
         let members = store_members(&cluster).await?;
         let count = |key: &str, value: &str| members.iter().filter(|row| row[key] == value).count();
         let found = (count("Role", "leader"), count("Role", "voter"), count("State", "reachable"));
@@ -41,7 +41,7 @@ async fn three_nodes_keep_their_store_themselves() {
     assert_eq!(edited.unwrap().code, Some(0));
     let shown = cluster.matriarchctl(&["show-config"]).await.unwrap().out;
     assert!(shown.contains("maximum_lag_on_failover: 2000000") && shown.contains("ttl: 10"), "{shown}");
-    let ready = until(PATIENCE, "nodes that are ready", async || {
+    let ready = until(TIMEOUT, "nodes that are ready", async || {
         for node in &cluster.nodes {
             anyhow::ensure!(node.code("/readiness").await == 200, "{} is not", node.name);
         }
@@ -59,11 +59,11 @@ async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
     let (leader, _) = cluster.roles().await.unwrap();
     let killed = Moment::now();
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     println!("writable again after {:?}", workload.outage_since(killed));
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -76,7 +76,7 @@ async fn a_switchover_loses_nothing() {
     let candidate = replicas[0];
     let body = json!({"leader": leader.name, "candidate": candidate.name});
     cluster.switch_over(leader, &body).await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, candidate.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -89,7 +89,7 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
     if cluster.nodes[leading].name == leader.name {
         let body = json!({"leader": leader.name, "candidate": replicas[0].name});
         cluster.switch_over(leader, &body).await.unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
@@ -102,13 +102,13 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
     let before = epoch().await;
 
     victim.kill();
-    let moved = until(PATIENCE, "another leader of the store", async || {
+    let moved = until(TIMEOUT, "another leader of the store", async || {
         Ok((leading_member(&cluster).await? != leading).then_some(()))
     });
     cluster.explain(moved.await).unwrap();
     // A leader that could not renew its lease would be demoted by now.
     tokio::time::sleep(cluster.ttl()).await;
-    assert_eq!(cluster.wait_leader(&[], PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_leader(&[], TIMEOUT).await.unwrap().name, leader.name);
     assert_eq!(epoch().await, before);
     victim.start().unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
@@ -132,7 +132,7 @@ async fn all_nodes_killed_at_once_come_back_as_the_same_cluster() {
 
     cluster.nodes.iter().for_each(ClusterNode::kill);
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(leader.cell(system).await.unwrap(), identity);
     assert_eq!(leader.cell("select count(*) from kept").await.unwrap(), "1000");
     assert_eq!(identities(store_members(&cluster).await.unwrap()), members);
@@ -145,16 +145,16 @@ async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     replicas.iter().for_each(|replica| replica.kill());
-    let demoted = until(PATIENCE, "a leader that steps down", async || {
+    let demoted = until(TIMEOUT, "a leader that steps down", async || {
         Ok((leader.code("/primary").await != 200 && leader.cell("select pg_is_in_recovery()").await? == "t")
             .then_some(()))
     });
     cluster.explain(demoted.await).unwrap();
-    let said = until(PATIENCE, "the name of the missing", async || {
+    let said = until(TIMEOUT, "the name of the missing", async || {
         Ok(leader.log().contains("the embedded store has had no quorum for").then_some(()))
     });
     cluster.explain(said.await).unwrap();
-    let lost = until(PATIENCE, "two of three members that are not reachable", async || {
+    let lost = until(TIMEOUT, "two of three members that are not reachable", async || {
         let members = store_members(&cluster).await?;
         let is_lost =
             |row: &&Value| row["State"].as_str().is_some_and(|state| state.starts_with("not reachable"));
@@ -164,7 +164,7 @@ async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
     });
     cluster.explain(lost.await).unwrap();
     replicas.iter().try_for_each(|replica| replica.start()).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A member of the store has been away for a minute. The log, `list` and the metrics of the others
@@ -183,21 +183,21 @@ async fn a_voter_that_is_away_is_told() {
         anyhow::Ok((line.is_some_and(|line| line.contains(&address)) == what).then_some(()))
     };
     gone.kill();
-    cluster.explain(until(3 * PATIENCE, "the metric", async || metric(true).await).await).unwrap();
-    let told = until(PATIENCE, "a note below the list", async || {
+    cluster.explain(until(3 * TIMEOUT, "the metric", async || metric(true).await).await).unwrap();
+    let told = until(TIMEOUT, "a note below the list", async || {
         let listed = cluster.matriarchctl(&["list"]).await?;
         let noted = listed.err.contains(&format!("{address} ({}) is a voter", gone.name));
         Ok((noted && listed.err.contains("2 of 3 voters are needed")).then_some(()))
     });
     cluster.explain(told.await).unwrap();
     let logged = |node: &ClusterNode| node.whole_log().contains("has been silent for more than a minute");
-    let written = until(PATIENCE, "the silent member in a log", async || {
+    let written = until(TIMEOUT, "the silent member in a log", async || {
         Ok(cluster.nodes.iter().any(logged).then_some(()))
     });
     cluster.explain(written.await).unwrap();
     gone.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    cluster.explain(until(PATIENCE, "the end of the metric", async || metric(false).await).await).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.explain(until(TIMEOUT, "the end of the metric", async || metric(false).await).await).unwrap();
     let listed = cluster.matriarchctl(&["list"]).await.unwrap();
     assert!(!listed.err.contains("is a voter"), "{listed:?}");
 }
@@ -210,17 +210,17 @@ async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
     first.start().unwrap();
     second.start().unwrap();
     let missing = store_address(2, cluster.net());
-    let said = until(PATIENCE, "the missing member", async || {
+    let said = until(TIMEOUT, "the missing member", async || {
         let log = first.log();
         let named =
             log.contains("it is founded only when all its members are there") && log.contains(&missing);
         Ok((named && log.contains("waiting on the embedded store: ")).then_some(()))
     });
     cluster.explain(said.await).unwrap();
-    assert_eq!(first.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(first.stop(TIMEOUT).await.unwrap(), Some(0));
     first.start().unwrap();
     third.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A node without a store in its configuration waits and logs what to write. With `single: true` it
@@ -231,22 +231,22 @@ async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
     let node = &cluster.nodes[0];
     node.start().unwrap();
     let host = node.postgres.ip().to_string();
-    let said = until(PATIENCE, "what to write", async || {
+    let said = until(TIMEOUT, "what to write", async || {
         let log = node.log();
         Ok((log.contains(&format!("self_addr: {host}:2222")) && log.contains("single: true")).then_some(()))
     });
     cluster.explain(said.await).unwrap();
     assert!(!node.data().exists(), "nothing may be initialised");
-    assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
 
     node.edit(&json!({"matriarch": {"single": true}})).unwrap();
     node.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     assert!(node.dir.join("data.raft").is_dir());
     assert_eq!(store_members(&cluster).await.unwrap().len(), 1);
     node.kill();
     node.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
 }
 
 /// Two nodes and a witness survive the loss of one node. The witness needs little memory.
@@ -269,20 +269,20 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
         ClusterNode::prepare(&tree, HaProgram::Matriarch, cluster.binary("matriarch"), dir, &user).unwrap();
     witness.start_with(&["witness".to_owned(), witness.file().display().to_string()], &[]).unwrap();
     cluster.nodes.iter_mut().try_for_each(|node| node.start()).unwrap();
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
 
     leader.kill();
-    let next = cluster.explain(cluster.wait_leader(&[&leader.name], PATIENCE).await);
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await);
     let next = next.map_err(|error| anyhow::anyhow!("{error:#}\n{}", witness.log())).unwrap();
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     // Count only the process's own memory, because a test build has a large program file.
     let status = std::fs::read_to_string(format!("/proc/{}/status", witness.pid().unwrap())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     let held: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
     assert!(held < 15 * 1024, "the witness holds {held} KiB of its own");
-    assert_eq!(witness.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(witness.stop(TIMEOUT).await.unwrap(), Some(0));
 }
 
 /// An idle cluster writes nothing to its disks, although it renews its leases.
@@ -290,7 +290,7 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
 async fn an_idle_cluster_writes_nothing_to_its_disks() {
     let cluster = CLUSTER.lend().await.unwrap();
     let mut last = (written(&cluster), Moment::now());
-    let idle = until(PATIENCE, "a whole ttl without a write", async || {
+    let idle = until(TIMEOUT, "a whole ttl without a write", async || {
         let now = written(&cluster);
         if now != last.0 {
             last = (now, Moment::now());
@@ -318,7 +318,7 @@ async fn a_quiet_store_is_not_a_lost_one() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     tokio::time::sleep(cluster.ttl() * 3 / 2).await;
     // If the server is too busy to answer, its state is unknown for a moment.
-    let well = until(PATIENCE, "health checks as before", async || {
+    let well = until(TIMEOUT, "health checks as before", async || {
         for replica in &replicas {
             anyhow::ensure!(replica.code("/async").await == 200, "/async on {}", replica.name);
             anyhow::ensure!(replica.code("/cluster").await == 200, "/cluster on {}", replica.name);

@@ -10,7 +10,7 @@ use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
 
@@ -22,7 +22,7 @@ async fn epoch(cluster: &Cluster) -> (String, Option<i32>, u32) {
 
 /// Waits until exactly these addresses are voters.
 async fn wait_voters(cluster: &Cluster, wanted: &[String]) -> Vec<Value> {
-    let found = until(PATIENCE, "exactly the wanted voters", async || {
+    let found = until(TIMEOUT, "exactly the wanted voters", async || {
         let members = store_members(cluster).await?;
         let mut votes: Vec<&str> = members
             .iter()
@@ -39,7 +39,7 @@ async fn wait_voters(cluster: &Cluster, wanted: &[String]) -> Vec<Value> {
 
 async fn wait_said(cluster: &Cluster, node: &ClusterNode, before: usize, words: &str) {
     let what = format!("{} to say {words:?}", node.name);
-    let said = until(PATIENCE, &what, async || {
+    let said = until(TIMEOUT, &what, async || {
         Ok(node.log().get(before..).unwrap_or_default().contains(words).then_some(()))
     });
     cluster.explain(said.await).unwrap();
@@ -89,20 +89,20 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     assert!(told.contains("may join"), "{told}");
     wait_voters(&cluster, &addresses).await;
     cluster.nodes.push(fourth);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let (_, replicas) = cluster.roles().await.unwrap();
     let leaving = replicas.iter().find(|replica| replica.name != "n4" && replica.name != "n1").unwrap();
     let index = cluster.nodes.iter().position(|node| node.name == leaving.name).unwrap();
     let gone = addresses.remove(index);
-    leaving.stop(PATIENCE).await.unwrap();
+    leaving.stop(TIMEOUT).await.unwrap();
     let told = ctl(&cluster, &["store", "remove", &gone, "--force"]).await;
     assert!(told.contains("is no member any more"), "{told}");
     wait_voters(&cluster, &addresses).await;
     let from = leaving.log().len();
     leaving.start().unwrap();
     wait_said(&cluster, leaving, from, "this member was removed from the embedded store").await;
-    leaving.stop(PATIENCE).await.unwrap();
+    leaving.stop(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
 
     put_away(leaving, "removed");
@@ -110,7 +110,7 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     leaving.start().unwrap();
     addresses.push(gone);
     wait_voters(&cluster, &addresses).await;
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(epoch(&cluster).await, before);
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
@@ -123,9 +123,9 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     let mut leading = leading_member(&cluster).await.unwrap();
     while leading == 0 {
         // matriarchctl uses the configuration of the first node, so this one must not be removed.
-        cluster.nodes[0].stop(PATIENCE).await.unwrap();
+        cluster.nodes[0].stop(TIMEOUT).await.unwrap();
         cluster.nodes[0].start().unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         leading = leading_member(&cluster).await.unwrap();
     }
     let (leader, _) = cluster.roles().await.unwrap();
@@ -133,7 +133,7 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
         let (_, replicas) = cluster.roles().await.unwrap();
         let body = serde_json::json!({"leader": leader.name, "candidate": replicas[0].name});
         cluster.switch_over(leader, &body).await.unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
@@ -143,13 +143,13 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     let from = node.log().len();
     ctl(&cluster, &["store", "remove", &gone, "--force"]).await;
     wait_said(&cluster, node, from, "this member was removed from the embedded store").await;
-    let others = until(PATIENCE, "the two others alone", async || {
+    let others = until(TIMEOUT, "the two others alone", async || {
         Ok((store_members(&cluster).await?.len() == 2).then_some(()))
     });
     cluster.explain(others.await).unwrap();
     assert_eq!(epoch(&cluster).await, before);
 
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     crate::refused_members::assert_no_flood(&node.log()[from..]);
     put_away(node, "removed");
     ctl(&cluster, &["store", "add", &gone]).await;
@@ -173,24 +173,24 @@ async fn a_member_that_lost_its_disk_is_a_new_one() {
     let index = cluster.nodes.iter().position(|other| other.name == node.name).unwrap();
     let old = identities(&store_members(&cluster).await.unwrap(), &addresses[index]);
 
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     put_away(node, "old-disk");
     node.start().unwrap();
-    let new = until(PATIENCE, "the new member instead of the old one", async || {
+    let new = until(TIMEOUT, "the new member instead of the old one", async || {
         let new = identities(&store_members(&cluster).await?, &addresses[index]);
         Ok((new.len() == 1 && new != old).then_some(new))
     });
     let new = cluster.explain(new.await).unwrap();
     wait_voters(&cluster, &addresses).await;
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     put_away(node, "new-disk");
     put_back(node, "old-disk");
     let from = node.log().len();
     node.start().unwrap();
     wait_said(&cluster, node, from, "this member was removed from the embedded store").await;
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     put_away(node, "old-disk");
     put_back(node, "new-disk");
     node.start().unwrap();
@@ -207,10 +207,10 @@ async fn a_removal_below_quorum_is_refused() {
     let before = epoch(&cluster).await;
     let (_, replicas) = cluster.roles().await.unwrap();
     let index = cluster.nodes.iter().position(|node| node.name == replicas[1].name).unwrap();
-    replicas[0].stop(PATIENCE).await.unwrap();
+    replicas[0].stop(TIMEOUT).await.unwrap();
     let address = store_address(u8::try_from(index).unwrap(), cluster.net());
     // The store counts a stopped member as reachable for a moment.
-    let silent = until(PATIENCE, "one silent member", async || {
+    let silent = until(TIMEOUT, "one silent member", async || {
         let members = store_members(&cluster).await?;
         Ok((members.iter().filter(|member| member["State"] != "reachable").count() == 1).then_some(()))
     });
@@ -220,6 +220,6 @@ async fn a_removal_below_quorum_is_refused() {
     assert!(ended.err.contains("2 voters, of which 2 are needed and only 1 can be reached"), "{ended:?}");
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
     replicas[0].start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(epoch(&cluster).await, before);
 }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::approvals::{ALICE, BOB, call, users, waiting};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Writes a command that appends each event to a file. While the file `refuse` exists, it fails.
 fn listen(node: &ClusterNode) {
@@ -41,7 +41,7 @@ fn events(node: &ClusterNode) -> Vec<Value> {
 /// Waits for the first event of this kind from a node.
 async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
     let found =
-        until(PATIENCE, kind, async || Ok(events(node).into_iter().find(|event| event["event"] == kind)));
+        until(TIMEOUT, kind, async || Ok(events(node).into_iter().find(|event| event["event"] == kind)));
     cluster.explain(found.await).unwrap()
 }
 
@@ -50,13 +50,13 @@ async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
     let cluster = Cluster::in_slot(Spec::tested(3)).await.unwrap();
     cluster.nodes.iter().for_each(listen);
     cluster.nodes[0].start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     cluster.nodes[1..].iter().for_each(|node| node.start().unwrap());
-    let first = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let first = cluster.wait_healthy(TIMEOUT).await.unwrap();
     cluster.nodes.iter().for_each(|node| std::fs::write(node.dir.join("refuse"), "").unwrap());
     first.kill();
-    let second = cluster.wait_leader(&[&first.name], PATIENCE).await.unwrap();
-    cluster.wait_log(second, "the mail server is down", PATIENCE).await.unwrap();
+    let second = cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
+    cluster.wait_log(second, "the mail server is down", TIMEOUT).await.unwrap();
     second.kill_coordinator();
     std::fs::remove_file(second.dir.join("refuse")).unwrap();
     second.start().unwrap();
@@ -67,10 +67,10 @@ async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
     assert!(reason.contains("lease of") && reason.contains("ran out"), "{told}");
     // The lease of the dead leader had to run out first.
     let seconds = told["seconds"].as_f64().unwrap();
-    assert!(seconds >= cluster.ttl().as_secs_f64() && seconds < PATIENCE.as_secs_f64(), "{told}");
+    assert!(seconds >= cluster.ttl().as_secs_f64() && seconds < TIMEOUT.as_secs_f64(), "{told}");
     assert!(told["text"].as_str().unwrap().contains(reason), "{told}");
     // The third node leads if the second one was away for too long.
-    let lost = until(PATIENCE, "the lost member", async || {
+    let lost = until(TIMEOUT, "the lost member", async || {
         std::fs::remove_file(cluster.others(first)[0].dir.join("refuse")).ok();
         std::fs::remove_file(cluster.others(first)[1].dir.join("refuse")).ok();
         let all = cluster.others(first).into_iter().flat_map(events);
@@ -122,9 +122,9 @@ async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
         node.edit(&json!({"matriarch": {"event_command": command, "event_webhook": url}})).unwrap();
     }
     cluster.nodes[0].start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     cluster.nodes[1].start().unwrap();
-    let first = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let first = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let mut find = async |is: &dyn Fn(&Value) -> bool| {
         let wait = async {
             loop {
@@ -134,7 +134,7 @@ async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
                 }
             }
         };
-        cluster.explain(tokio::time::timeout(PATIENCE, wait).await.map_err(Into::into)).unwrap()
+        cluster.explain(tokio::time::timeout(TIMEOUT, wait).await.map_err(Into::into)).unwrap()
     };
     let is = |kind: &'static str| move |event: &Value| event["event"] == kind;
     let joined = find(&is("member_joined")).await;
@@ -143,7 +143,7 @@ async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
     let request = waiting(first, ALICE, "unprotect").await;
     let told = find(&is("approval_waits")).await;
     assert_eq!((&told["ticket"], &told["by"]), (&request["ticket"], &json!("alice")), "{told}");
-    let mailed = until(PATIENCE, "a mail", async || {
+    let mailed = until(TIMEOUT, "a mail", async || {
         let text = std::fs::read_to_string(mail.with_extension("txt"))?;
         let subject = format!("-s {} approval_waits dba@example.com\n", told["cluster"].as_str().unwrap());
         Ok((text.contains(&subject) && text.contains(told["text"].as_str().unwrap())).then_some(()))
@@ -153,7 +153,7 @@ async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
     let repository = json!({"backup": {"repository": "/no/such/place"}});
     let (code, text) = call(first, BOB, "PATCH", "/config", &repository).await;
     assert_eq!(code, 200, "{text}");
-    let failed = until(PATIENCE, "a refused backup", async || {
+    let failed = until(TIMEOUT, "a refused backup", async || {
         let answer = first.send("POST", "/backups", &json!({"work": "check"})).await?;
         Ok((answer.status == 202).then_some(()))
     });

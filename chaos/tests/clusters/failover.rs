@@ -14,7 +14,7 @@ use crate::THREE;
 use crate::fake_programs::{dismiss, stand_in};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the tag `nofailover` on these nodes and waits until every node knows.
 pub async fn bar(cluster: &Cluster, nodes: &[&ClusterNode]) -> anyhow::Result<()> {
@@ -31,7 +31,7 @@ async fn forbid(cluster: &Cluster, nodes: &[&ClusterNode], barred: bool) -> anyh
         node.edit(&json!({"tags": {"nofailover": barred.then_some(true)}}))?;
         node.signal(Signal::HUP);
     }
-    let known = until(PATIENCE, "the tags in every view", async || {
+    let known = until(TIMEOUT, "the tags in every view", async || {
         for seen_by in &cluster.nodes {
             let members = seen_by.get("/cluster").await?.json()["members"].clone();
             let members = members.as_array().into_iter().flatten();
@@ -59,18 +59,18 @@ async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
     assert_ne!(key.lease, 0);
 
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_eq!(key.value, next.name);
     let member = cluster.key(&format!("members/{}", leader.name));
-    let gone = until(PATIENCE, "the end of the dead member's key", async || {
+    let gone = until(TIMEOUT, "the end of the dead member's key", async || {
         Ok(cluster.store.get(&member).await?.is_none().then_some(()))
     });
     gone.await.unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
 
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -87,9 +87,9 @@ async fn a_killed_postmaster_comes_back_in_place() {
     bar(&cluster, &replicas).await.unwrap();
 
     leader.kill_postmaster();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     admit(&cluster, &replicas).await.unwrap();
-    let now = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let now = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(now.name, leader.name, "the leader restarts in place: nobody else is ahead");
     assert_ne!(leader.postmaster().unwrap(), before);
     assert_eq!(leader.timeline().await.unwrap(), old);
@@ -107,15 +107,15 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
     // The last WAL record. A replica that has it has everything before it too.
     leader.sql("create table mark as select 7 as n").await.unwrap();
     // There are no other writes, so the replicas will receive all of the leader's WAL.
-    let sent = until(PATIENCE, "everything on both replicas", async || {
+    let sent = until(TIMEOUT, "everything on both replicas", async || {
         let sql = "select count(*) from pg_stat_replication where flush_lsn = pg_current_wal_lsn()";
         Ok((leader.cell(sql).await? == "2").then_some(()))
     });
     cluster.explain(sent.await).unwrap();
     let before = leader.log().len();
     leader.kill_postmaster();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    let said = until(PATIENCE, "why the lease was released", async || {
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    let said = until(TIMEOUT, "why the lease was released", async || {
         let log = leader.log();
         let since = log.get(before..).unwrap_or_default();
         let why = ["Postgres crashed here and n", " has all of its WAL: releasing the lease"];
@@ -124,7 +124,7 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
     cluster.explain(said.await).unwrap();
     assert_eq!(next.cell("select n from mark").await.unwrap(), "7");
     dismiss(leader).await.unwrap();
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.sql("drop table mark").await.unwrap();
 }
 
@@ -136,11 +136,11 @@ async fn sigterm_on_the_leader_hands_over_at_once() {
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let asked = Moment::now();
-    let status = leader.stop(PATIENCE).await.unwrap();
+    let status = leader.stop(TIMEOUT).await.unwrap();
     assert_eq!(status, Some(0));
     assert_eq!(leader.postmaster(), None);
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     println!("no write was acknowledged for {:?}", workload.outage_since(asked));
     let handed = "has its last checkpoint: releasing the lease";
     assert!(leader.log().contains(handed), "{}", cluster.report());
@@ -148,7 +148,7 @@ async fn sigterm_on_the_leader_hands_over_at_once() {
     // Ignore log lines of earlier tests.
     let before = leader.log().len();
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     let log = leader.log();
     let since = log.get(before..).unwrap_or_default();
     assert!(!since.contains("pg_rewind: "), "a clean handover needs no rewind:\n{since}");
@@ -165,20 +165,20 @@ async fn a_member_that_must_not_lead_does_not() {
     bar(&cluster, &[barred]).await.unwrap();
 
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.name, other.name);
     // Postgres panics if it is promoted before the first WAL file of the new timeline has arrived.
     let written = next.cell("select pg_current_wal_flush_lsn()").await.unwrap();
-    let arrived = until(PATIENCE, "the new timeline on the barred member", async || {
+    let arrived = until(TIMEOUT, "the new timeline on the barred member", async || {
         let replayed = barred.cell(&format!("select pg_last_wal_replay_lsn() >= '{written}'")).await;
         Ok((replayed.ok().as_deref() == Some("t")).then_some(()))
     });
     cluster.explain(arrived.await).unwrap();
-    cluster.wait_streaming(barred, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(barred, next, TIMEOUT).await.unwrap();
     // The old leader gets the tag too. An embedded store needs two members to elect a leader.
     leader.edit(&json!({"tags": {"nofailover": true}})).unwrap();
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     next.kill();
     // Only members with `nofailover` are left. They must stay replicas for longer than a lease.
     let ttl = cluster.ttl();
@@ -189,7 +189,7 @@ async fn a_member_that_must_not_lead_does_not() {
     assert!(wrong.await.is_err(), "a member tagged nofailover was promoted");
     next.start().unwrap();
     admit(&cluster, &[barred, leader]).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A leader stops writing at once if the leader key has another name (P218). It does not delete
@@ -207,7 +207,7 @@ async fn a_leader_that_lost_its_key_stops_writing_at_once() {
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_eq!(key.value, "somebody-else");
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Without its store a primary becomes read-only within `ttl` (P219), and `/primary` then returns
@@ -221,7 +221,7 @@ async fn a_leader_without_its_store_is_read_only_within_the_ttl() {
     let frozen = Moment::now();
     // Only a question that was asked after the `ttl` shows a fault. The answers may be slow.
     let mut led = frozen;
-    let demoted = until(PATIENCE, "503 on /primary", async || {
+    let demoted = until(TIMEOUT, "503 on /primary", async || {
         let asked = Moment::now();
         let code = leader.code("/primary").await;
         led = if code == 200 { asked } else { led };
@@ -229,7 +229,7 @@ async fn a_leader_without_its_store_is_read_only_within_the_ttl() {
     });
     cluster.explain(demoted.await).unwrap();
     let mut wrote = frozen;
-    let read_only = until(PATIENCE, "the end of writes", async || {
+    let read_only = until(TIMEOUT, "the end of writes", async || {
         let asked = Moment::now();
         let writable = leader.cell("select not pg_is_in_recovery()").await.is_ok_and(|answer| answer == "t");
         wrote = if writable { asked } else { wrote };
@@ -238,7 +238,7 @@ async fn a_leader_without_its_store_is_read_only_within_the_ttl() {
     cluster.explain(read_only.await).unwrap();
     assert!(led.since(frozen) < ttl && wrote.since(frozen) < ttl, "{}", cluster.report());
     cluster.store.thaw();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// With `primary_start_timeout: 0` a crash of the primary leads to a failover at once (P226).
@@ -250,8 +250,8 @@ async fn with_a_start_timeout_of_zero_a_crash_is_a_failover() {
     // Delay the restart. If the replicas are too busy to answer, the primary may try to start.
     stand_in(&cluster, leader, "postgres", "[ \"$1\" = -D ] && sleep 10").await.unwrap();
     leader.kill_postmaster();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await;
     let next = cluster.explain(next).unwrap();
     dismiss(leader).await.unwrap();
-    cluster.explain(cluster.wait_streaming(leader, next, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(leader, next, TIMEOUT).await).unwrap();
 }

@@ -8,7 +8,7 @@ use chaos::cluster::packages;
 use chaos::{Cluster, ClusterNode, Spec};
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The query that shows if Postgres synchronises a slot.
 fn kept(slot: &str) -> String {
@@ -45,12 +45,12 @@ async fn postgres_brings_logical_slots_to_standbys() {
     let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let says = async |node: &ClusterNode, sql: &str, wanted: &str| {
-        cluster.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
+        cluster.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();
     };
     for replica in &replicas {
         says(replica, &kept("named"), "t").await;
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.sql(&make("own")).await.unwrap();
     for replica in &replicas {
         says(replica, &kept("own"), "t").await;
@@ -64,7 +64,7 @@ async fn postgres_brings_logical_slots_to_standbys() {
     let next = replicas[0];
     let (status, said) = switch(leader, next).await;
     assert_eq!(status, 200, "{said}\n{}", cluster.report());
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     says(next, "show synchronized_standby_slots", &others(next)).await;
     for slot in ["named", "own"] {
         says(leader, &kept(slot), "t").await;

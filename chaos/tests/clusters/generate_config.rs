@@ -12,14 +12,14 @@ use chaos::cluster::user::RunAs;
 use chaos::{Cluster, ClusterNode, HaProgram, Spec};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a program with only these environment variables and PATH.
 async fn run(program: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> ProgramOutput {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
     command.envs(variables.iter().copied());
-    end_of(command, PATIENCE).await.unwrap()
+    end_of(command, TIMEOUT).await.unwrap()
 }
 
 /// Validates a file with both programs. Returns their exit statuses and messages.
@@ -98,7 +98,7 @@ async fn a_new_cluster_starts_from_its_generated_files() {
         let mut command = Command::new(cluster.binary("matriarch"));
         command.args(["--generate-config", "--members", &members]).args(more).arg(file(node));
         user.apply(&mut command);
-        end_of(command, PATIENCE).await.unwrap()
+        end_of(command, TIMEOUT).await.unwrap()
     };
     let unclear = generate(&cluster.nodes[0], &[]).await;
     assert!(
@@ -118,17 +118,17 @@ async fn a_new_cluster_starts_from_its_generated_files() {
     for node in &cluster.nodes {
         node.start_with(&[file(node).display().to_string()], &[]).unwrap();
     }
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let sql = "select current_setting('data_checksums'), current_setting('password_encryption'), \
                pg_encoding_to_char(encoding) from pg_database where datname = 'postgres'";
     assert_eq!(leader.sql(sql).await.unwrap().concat(), ["on", "scram-sha-256", "UTF8"]);
     let quorum = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
-    cluster.wait_answer(leader, quorum, "2", PATIENCE).await.unwrap();
+    cluster.wait_answer(leader, quorum, "2", TIMEOUT).await.unwrap();
 
     let mut command = Command::new(cluster.binary("matriarch"));
     command.arg("doctor").arg(file(leader));
     user.apply(&mut command);
-    let said = end_of(command, PATIENCE).await.unwrap();
+    let said = end_of(command, TIMEOUT).await.unwrap();
     let others: Vec<&str> = cluster.others(leader).iter().map(|node| node.name.as_str()).collect();
     let answer = format!("other members that answer: {}", others.join(", "));
     assert!(said.code == Some(0) && said.out.contains(&answer), "{}{}", said.out, said.err);
@@ -143,7 +143,7 @@ async fn a_running_server_becomes_a_configuration() {
     let own = json!({"postgresql": {"parameters": {"work_mem": "7MB", "archive_mode": "on", "archive_command": "true", "log_line_prefix": "%m # "}}});
     node.edit(&own).unwrap();
     node.start().unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     let etcd = format!("{}:{ETCD}", cluster.net().front(1));
     let (host, port) = (node.postgres.ip().to_string(), node.postgres.port().to_string());
     let file = cluster.dir().join("found.yml");

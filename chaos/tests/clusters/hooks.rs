@@ -10,7 +10,7 @@ use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a script that records its arguments and how many `PATRONI_` variables it sees.
 fn script(node: &ClusterNode, name: &str, end: &str) -> String {
@@ -35,7 +35,7 @@ fn noted(node: &ClusterNode) -> Vec<String> {
 
 /// Waits until the scripts have recorded exactly these lines, in this order.
 async fn wait_noted(cluster: &Cluster, node: &ClusterNode, lines: &[&str]) {
-    let seen = until(PATIENCE, "the operator's commands", async || Ok((noted(node) == lines).then_some(())));
+    let seen = until(TIMEOUT, "the operator's commands", async || Ok((noted(node) == lines).then_some(())));
     if let Err(error) = cluster.explain(seen.await) {
         panic!("{error:#}\n{} noted {:#?} instead of {lines:#?}", node.name, noted(node));
     }
@@ -72,11 +72,11 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
     n1.start().unwrap();
     check(n1, &["callback on_start primary"]).await;
     n2.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     check(n2, &["callback on_start replica"]).await;
 
     cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let mut first = vec![
         "callback on_start primary",
         "before_stop",
@@ -96,8 +96,8 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
     first.push("callback on_reload replica");
     check(n1, &first).await;
 
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    n1.stop(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    n1.stop(TIMEOUT).await.unwrap();
     first.extend(["before_stop", "callback on_stop replica"]);
     check(n1, &first).await;
 }
@@ -114,24 +114,24 @@ async fn a_failing_pre_promote_leaves_the_lead_to_another() {
     let tags = json!({"nofailover": true});
     n3.edit(&json!({"postgresql": {"pre_promote": pre_promote}, "tags": tags})).unwrap();
     n1.start().unwrap();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     n2.start().unwrap();
     n3.start().unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, "n1");
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n1");
     n1.kill();
     // A preferred node may be too busy to take the leader key first. So n3 may lead only after n2
     // has tried.
-    let asked = until(PATIENCE, "the preferred node", async || Ok((!noted(n2).is_empty()).then_some(())));
+    let asked = until(TIMEOUT, "the preferred node", async || Ok((!noted(n2).is_empty()).then_some(())));
     cluster.explain(asked.await).unwrap();
     n3.edit(&json!({"tags": {"nofailover": null}})).unwrap();
     n3.signal(Signal::HUP);
     let leads =
-        until(PATIENCE, "n3 as the primary", async || Ok((n3.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "n3 as the primary", async || Ok((n3.code("/primary").await == 200).then_some(())));
     cluster.explain(leads.await).unwrap();
     assert_eq!(noted(n3), ["pre_promote  [0]"]);
-    cluster.wait_log(n2, "not promoted: postgresql.pre_promote did not succeed", PATIENCE).await.unwrap();
-    cluster.wait_log(n2, "the old disk is not fenced", PATIENCE).await.unwrap();
-    cluster.wait_streaming(n2, n3, PATIENCE).await.unwrap();
+    cluster.wait_log(n2, "not promoted: postgresql.pre_promote did not succeed", TIMEOUT).await.unwrap();
+    cluster.wait_log(n2, "the old disk is not fenced", TIMEOUT).await.unwrap();
+    cluster.wait_streaming(n2, n3, TIMEOUT).await.unwrap();
 }
 
 /// A service of `Type=notify` tells systemd when it is ready, reloads its file, and stops (P160).
@@ -142,7 +142,7 @@ async fn systemd_is_told_of_the_start_a_reload_and_the_end() {
     let path = node.dir.join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
     let hear = || {
         let mut text = [0; 200];
         let length = systemd.recv(&mut text).unwrap();
@@ -151,11 +151,11 @@ async fn systemd_is_told_of_the_start_a_reload_and_the_end() {
     let file = node.file().display().to_string();
     node.start_with(&[file], &[("NOTIFY_SOCKET".to_owned(), path.display().to_string())]).unwrap();
     assert_eq!(hear(), "READY=1");
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     node.signal(Signal::HUP);
     assert!(hear().starts_with("RELOADING=1\nMONOTONIC_USEC="));
     assert_eq!(hear(), "READY=1");
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     assert!(hear().starts_with("STOPPING=1\nEXTEND_TIMEOUT_USEC="));
     // There is no message of another kind: Postgres must not notify systemd itself (P165). A slow stop
     // repeats the last one.

@@ -8,7 +8,7 @@ use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Every connection needs a password, also from the server's own host.
 fn strict() -> Spec {
@@ -33,7 +33,7 @@ async fn goes_on(cluster: &Cluster, leader: &ClusterNode, span: Duration) -> any
     let before = epoch().await?;
     tokio::time::sleep(span).await;
     anyhow::ensure!(epoch().await? == before, "another epoch\n{}", cluster.report());
-    cluster.wait_leader(&[], PATIENCE).await?;
+    cluster.wait_leader(&[], TIMEOUT).await?;
     anyhow::ensure!(leader.log().contains("does not let matriarch in"), "{}", cluster.report());
     Ok(())
 }
@@ -53,7 +53,7 @@ async fn a_refused_login_costs_no_writes() {
     cluster.explain(goes_on(&cluster, leader, 2 * cluster.ttl()).await).unwrap();
     known(&cluster, SUPERUSER_PASSWORD).await.unwrap();
     let back =
-        until(PATIENCE, "the daemon's session", async || Ok((leader.cell(own).await? != "0").then_some(())));
+        until(TIMEOUT, "the daemon's session", async || Ok((leader.cell(own).await? != "0").then_some(())));
     cluster.explain(back.await).unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
 }
@@ -75,10 +75,10 @@ async fn a_daemon_that_cannot_log_in_leaves_the_primary_alone() {
     assert!(ended.await.is_err(), "{}", cluster.report());
     leader.sql("select 1").await.unwrap();
     let serves =
-        until(PATIENCE, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
+        until(TIMEOUT, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
     cluster.explain(serves.await).unwrap();
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    let again = until(PATIENCE, "the leader key again", async || {
+    let again = until(TIMEOUT, "the leader key again", async || {
         let key = cluster.store.get(&cluster.key("leader")).await?;
         let writes = leader.get("/primary").await?.status == 200;
         Ok(key.filter(|key| writes && key.value == leader.name).map(drop))
@@ -89,7 +89,7 @@ async fn a_daemon_that_cannot_log_in_leaves_the_primary_alone() {
         .edit(&json!({"postgresql": {"authentication": {"superuser": {"password": SUPERUSER_PASSWORD}}}}))
         .unwrap();
     leader.send("POST", "/reload", &json!({})).await.unwrap();
-    let healthy = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let healthy = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!((&healthy.name, healthy.postmaster()), (&leader.name, postmaster));
 }
 
@@ -107,12 +107,12 @@ async fn a_replica_without_its_shared_memory_is_started_again() {
         std::fs::remove_file(segment).unwrap();
     }
     replica.start().unwrap();
-    let back = until(2 * PATIENCE, "another postmaster", async || {
+    let back = until(2 * TIMEOUT, "another postmaster", async || {
         Ok(replica.postmaster().filter(|pid| *pid != postmaster))
     });
     cluster.explain(back.await).unwrap();
-    cluster.wait_log(replica, "could not open shared memory segment", PATIENCE).await.unwrap();
-    cluster.wait_streaming(replica, leader, PATIENCE).await.unwrap();
+    cluster.wait_log(replica, "could not open shared memory segment", TIMEOUT).await.unwrap();
+    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
 }
 
 /// Members accept each other only for replication. The old leader compares its timeline with the
@@ -129,11 +129,11 @@ async fn a_member_that_others_let_in_for_replication_only_comes_back() {
     let cluster = Cluster::healthy(spec).await.unwrap();
     for _ in 0..2 {
         let (leader, replicas) = cluster.roles().await.unwrap();
-        assert_eq!(leader.stop(PATIENCE).await.unwrap(), Some(0));
-        let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+        assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
+        let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         assert_eq!(next.name, replicas[0].name);
         leader.start().unwrap();
-        cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
-        cluster.wait_log(leader, "is taken from the store", PATIENCE).await.unwrap();
+        cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
+        cluster.wait_log(leader, "is taken from the store", TIMEOUT).await.unwrap();
     }
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::rejoin::diverge;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The first version that stores passwords for SCRAM by default. The access rules here need SCRAM.
 const SCRAM_BY_DEFAULT: u32 = 14;
 /// The first version that applies a new `restore_command` with a reload.
@@ -101,9 +101,9 @@ async fn slot_everywhere(cluster: &Cluster, major: u32) {
     for node in &cluster.nodes {
         let copied = "select current_setting('server_version_num')::int / 10000 from pg_replication_slots \
                       where slot_name = 'changes'";
-        cluster.wait_answer(node, copied, &major.to_string(), PATIENCE).await.unwrap();
+        cluster.wait_answer(node, copied, &major.to_string(), TIMEOUT).await.unwrap();
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Waits until the replicas know the confirmed position, which takes up to a `loop_wait`. After an
@@ -114,7 +114,7 @@ async fn confirmed_everywhere(cluster: &Cluster) {
     let confirmed = leader.cell(&format!("select confirmed_flush_lsn {slot}")).await.unwrap();
     for replica in replicas {
         let reached = format!("select confirmed_flush_lsn >= '{confirmed}' {slot}");
-        cluster.wait_answer(replica, &reached, "t", PATIENCE).await.unwrap();
+        cluster.wait_answer(replica, &reached, "t", TIMEOUT).await.unwrap();
     }
 }
 
@@ -136,16 +136,16 @@ async fn recovery_parameters_follow(cluster: &Cluster, major: u32) {
     cluster.patch_config(&restore).await.unwrap();
     for replica in &replicas {
         if major < RESTORE_BY_RELOAD {
-            let written = until(PATIENCE, "the new command in its file", async || {
+            let written = until(TIMEOUT, "the new command in its file", async || {
                 let file = std::fs::read_to_string(replica.data().join("postgresql.conf"))?;
                 Ok(file.contains(command).then_some(()))
             });
             cluster.explain(written.await).unwrap();
             assert_eq!(replica.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
         }
-        cluster.wait_answer(replica, "show restore_command", command, PATIENCE).await.unwrap();
+        cluster.wait_answer(replica, "show restore_command", command, TIMEOUT).await.unwrap();
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let after: Vec<_> = replicas.iter().map(|node| node.postmaster()).collect();
     assert_eq!(before == after, major >= RESTORE_BY_RELOAD, "{before:?} {after:?}");
 }
@@ -158,7 +158,7 @@ async fn switch_over(cluster: &Cluster) {
     let (before, rewinds) = (other.postmaster(), leader.log().matches("running pg_rewind").count());
     let body = json!({"leader": leader.name, "candidate": candidate.name});
     cluster.switch_over(leader, &body).await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, candidate.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
     assert_eq!(other.postmaster(), before, "{}", other.log());
     assert_eq!(leader.log().matches("running pg_rewind").count(), rewinds);
 }
@@ -184,7 +184,7 @@ async fn postgres_synchronises_its_own_slots(cluster: &Cluster) {
 async fn is_synchronised(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     for replica in replicas {
-        let there = until(PATIENCE, "the slot that Postgres synchronises", async || {
+        let there = until(TIMEOUT, "the slot that Postgres synchronises", async || {
             leader.sql("select pg_log_standby_snapshot()").await?;
             inserts(leader, "own").await?;
             let kept = "select synced and not temporary from pg_replication_slots where slot_name = 'own'";

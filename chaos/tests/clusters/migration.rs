@@ -8,7 +8,7 @@ use chaos::{Cluster, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The longest allowed write outage while a daemon is replaced. Its Postgres keeps running.
 const SWAP: Duration = Duration::from_secs(10);
 
@@ -25,13 +25,13 @@ async fn swap(
     cluster.nodes[node].kill_coordinator();
     cluster.nodes[node].become_program(program, exe);
     cluster.nodes[node].start()?;
-    let serves = until(PATIENCE, "the new daemon with the Postgres of before", async || {
+    let serves = until(TIMEOUT, "the new daemon with the Postgres of before", async || {
         let status = cluster.nodes[node].get("/patroni").await?.json();
         let ours = status.pointer("/patroni/matriarch").is_some();
         Ok((status["state"] == "running" && ours == (program == HaProgram::Matriarch)).then_some(()))
     });
     cluster.explain(serves.await)?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let now = cluster.nodes[node].postmaster();
     anyhow::ensure!(
         now == postmaster,
@@ -45,7 +45,7 @@ async fn swap(
 
 /// Waits until commits wait for a synchronous standby again. A switchover then loses nothing.
 async fn synchronous(cluster: &Cluster) -> anyhow::Result<()> {
-    let named = until(PATIENCE, "a synchronous standby", async || {
+    let named = until(TIMEOUT, "a synchronous standby", async || {
         let Some(leader) = cluster.leader().await else { return Ok(None) };
         let record = cluster.store.get(&cluster.key("sync")).await?;
         let record: Value = record.map_or(Ok(Value::Null), |key| serde_json::from_str(&key.value))?;
@@ -59,7 +59,7 @@ async fn synchronous(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Migrates every node: first the replicas, then, after a switchover, the old leader.
 async fn migrate(cluster: &mut Cluster, program: HaProgram, workload: &Workload) -> anyhow::Result<()> {
-    let leader = cluster.wait_healthy(PATIENCE).await?.name.clone();
+    let leader = cluster.wait_healthy(TIMEOUT).await?.name.clone();
     let position = |name: &str| cluster.nodes.iter().position(|node| node.name == name);
     let old = position(&leader).unwrap();
     for node in (0..cluster.nodes.len()).filter(|node| *node != old) {
@@ -67,9 +67,9 @@ async fn migrate(cluster: &mut Cluster, program: HaProgram, workload: &Workload)
     }
     synchronous(cluster).await?;
     cluster.switch_over(&cluster.nodes[old], &json!({"leader": leader})).await?;
-    let next = cluster.wait_healthy(PATIENCE).await?.name.clone();
+    let next = cluster.wait_healthy(TIMEOUT).await?.name.clone();
     anyhow::ensure!(next != leader, "{leader} still leads");
-    workload.wait_acks_after(Moment::now(), PATIENCE).await?;
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await?;
     swap(cluster, old, program, workload).await?;
     synchronous(cluster).await
 }

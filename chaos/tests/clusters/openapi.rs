@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::approvals::{ALICE, call, users};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Prints what is wrong with the answers. A field that the document does not have is wrong too.
 const JUDGE: &str = "import json, sys, jsonschema
@@ -28,7 +28,7 @@ for place, schema, answer in answers:
 async fn python(program: &Path, arguments: &[&str]) -> String {
     let mut command = std::process::Command::new(program);
     command.args(arguments);
-    let ended = end_of(command, PATIENCE).await.unwrap();
+    let ended = end_of(command, TIMEOUT).await.unwrap();
     assert_eq!(ended.code, Some(0), "{}{}", ended.out, ended.err);
     ended.out
 }
@@ -48,8 +48,8 @@ async fn a_client_is_generated_and_all_answers_have_their_schema() {
 
     // So that the quarantine and the approvals are not empty.
     replica.reinitialize(&json!({})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    let entry = until(PATIENCE, "an entry of the quarantine", async || {
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let entry = until(TIMEOUT, "an entry of the quarantine", async || {
         let listed: Value =
             serde_json::from_str(&call(replica, ALICE, "GET", "/quarantine", &json!({})).await.1)?;
         Ok(listed["entries"][0]["entry"].as_str().map(str::to_owned))
@@ -88,5 +88,5 @@ async fn a_client_is_generated_and_all_answers_have_their_schema() {
     let said =
         python(&generator, &[script, place, &url, &leader.name, &replica.name, ALICE.0, ALICE.1]).await;
     assert!(said.contains("Successfully switched over"), "{said}");
-    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
 }

@@ -13,7 +13,7 @@ use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(spec);
 
@@ -43,7 +43,7 @@ async fn ctl(cluster: &Cluster, tool: &str, args: &[&str]) -> anyhow::Result<Str
 
 /// Runs both tools until their output is the same, because WAL positions may change in between.
 async fn both(cluster: &Cluster, args: &[&str]) -> anyhow::Result<String> {
-    until(PATIENCE, "the same text of both tools", async || {
+    until(TIMEOUT, "the same text of both tools", async || {
         let theirs = ctl(cluster, "patronictl", args).await?;
         let ours = ctl(cluster, "matriarchctl", args).await?;
         anyhow::ensure!(theirs == ours, "{args:?}: patronictl says\n{theirs}\nmatriarchctl says\n{ours}");
@@ -84,7 +84,7 @@ async fn the_lists_are_the_same_in_every_format() {
     both(&cluster, &["list", "demo", "-f", "tsv"]).await.unwrap();
     both(&cluster, &["list", "-e", "-f", "yaml"]).await.unwrap();
     // Positions are published once per `loop_wait`, so a replica may show a lag for a moment.
-    let caught_up = until(PATIENCE, "a list without a lag", async || {
+    let caught_up = until(TIMEOUT, "a list without a lag", async || {
         let list = both(&cluster, &["list", "-f", "json"]).await?;
         let list: Vec<Value> = serde_json::from_str(&list)?;
         let near = list.iter().all(|it| it["Member"] == leader.name.as_str() || it["Replay Lag"] == 0);
@@ -208,7 +208,7 @@ async fn edit_meanwhile(
     let asked = |text: &[u8]| String::from_utf8_lossy(text).contains("Apply these changes?");
     // patronictl asks on stdout, matriarchctl on stderr.
     while !asked(&said) && !asked(&complained) {
-        let byte = tokio::time::timeout(PATIENCE, async {
+        let byte = tokio::time::timeout(TIMEOUT, async {
             tokio::select! {
                 byte = out.read_u8() => byte.map(|byte| said.push(byte)),
                 byte = err.read_u8() => byte.map(|byte| complained.push(byte)),
@@ -255,10 +255,10 @@ async fn a_switchover_by_either_tool() {
         let said =
             ctl(&cluster, tool, &["switchover", "demo", "--candidate", candidate, "--force"]).await.unwrap();
         assert!(said.contains(&format!("Successfully switched over to \"{candidate}\"")), "{tool}: {said}");
-        assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, candidate);
+        assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate);
     }
     let leader = cluster.roles().await.unwrap().0;
-    let rows = until(PATIENCE, "two rows of history", async || {
+    let rows = until(TIMEOUT, "two rows of history", async || {
         let rows = leader.get("/history").await?.json();
         Ok(rows
             .as_array()
@@ -312,12 +312,12 @@ async fn a_failover_with_and_without_a_leader() {
     let candidate = replicas[0].name.as_str();
     let said = ctl(&cluster, "patronictl", &["failover", "--candidate", candidate, "--force"]).await.unwrap();
     assert!(said.contains(&format!("Successfully failed over to \"{candidate}\"")), "{said}");
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let (leader, replicas) = cluster.roles().await.unwrap();
     ctl(&cluster, "patronictl", &["pause", "--wait"]).await.unwrap();
     leader.kill();
-    let vacant = until(PATIENCE, "the end of the leader's lease", async || {
+    let vacant = until(TIMEOUT, "the end of the leader's lease", async || {
         Ok(cluster.store.get(&cluster.key("leader")).await?.is_none().then_some(()))
     });
     cluster.explain(vacant.await).unwrap();
@@ -328,10 +328,10 @@ async fn a_failover_with_and_without_a_leader() {
         "{said}\n{}",
         cluster.report()
     );
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     leader.start().unwrap();
     ctl(&cluster, "patronictl", &["resume", "--wait"]).await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, candidate);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate);
 }
 
 /// `restart` reaches all members, those with a role, a single one, any one, or those with a pending
@@ -369,7 +369,7 @@ async fn restarts_reach_exactly_those_that_are_meant() {
             assert_eq!(success, meant.contains(&name), "{tool} {args:?}: {said:?}");
         }
     }
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// `matriarchctl restart` of all members begins with the replicas. The leader is last: another member
@@ -386,7 +386,7 @@ async fn a_restart_of_all_ends_with_the_old_leader() {
     let done: Vec<&str> =
         said.lines().filter_map(|line| line.strip_prefix("Success: restart on member ")).collect();
     assert_eq!(done, [&replicas[0].name, &replicas[1].name, &leader.name], "{said}");
-    assert_ne!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_ne!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     for (node, before) in cluster.nodes.iter().zip(before) {
         assert_ne!(started(node).await.unwrap(), before, "{}: {said}", node.name);
     }
@@ -394,7 +394,7 @@ async fn a_restart_of_all_ends_with_the_old_leader() {
 
 /// Waits until three members show this pending change.
 async fn three_wait(cluster: &Cluster, change: &str) -> anyhow::Result<()> {
-    let shown = until(PATIENCE, "three members that wait for a restart", async || {
+    let shown = until(TIMEOUT, "three members that wait for a restart", async || {
         let shown = ctl(cluster, "patronictl", &["list"]).await?;
         Ok((shown.matches(&format!("| {change} |")).count() == 3).then_some(()))
     });
@@ -415,7 +415,7 @@ async fn pending_restarts_are_shown_and_done() {
     // Standbys may already have restarted, because the leader now has a higher value.
     let said = ctl(&cluster, "patronictl", &["restart", "demo", "--pending", "--force"]).await.unwrap();
     assert!(said.contains("Success: restart on member "), "{said}");
-    let done = until(PATIENCE, "nobody who waits for a restart", async || {
+    let done = until(TIMEOUT, "nobody who waits for a restart", async || {
         let shown = ctl(&cluster, "patronictl", &["list"]).await?;
         Ok((!shown.contains("Pending restart")).then_some(()))
     });
@@ -440,7 +440,7 @@ async fn a_scheduled_restart_is_shown_and_flushed() {
             Some(format!("Success: restart scheduled on member {name}").as_str()),
             "{said}"
         );
-        let shown = until(PATIENCE, "the schedule in the list", async || {
+        let shown = until(TIMEOUT, "the schedule in the list", async || {
             let shown = both(&cluster, &["list"]).await?;
             Ok(shown.contains(&format!("| {at} if version < 99.1 |")).then_some(()))
         });
@@ -448,7 +448,7 @@ async fn a_scheduled_restart_is_shown_and_flushed() {
         let said = ctl(&cluster, tool, &["flush", "demo", name, "restart", "--force"]).await.unwrap();
         let wanted = format!("Success: flush scheduled restart for member {name}");
         assert_eq!(said.lines().last(), Some(wanted.as_str()), "{tool}: {said}");
-        let gone = until(PATIENCE, "no schedule in the list", async || {
+        let gone = until(TIMEOUT, "no schedule in the list", async || {
             Ok((!both(&cluster, &["list"]).await?.contains("Scheduled restart")).then_some(()))
         });
         cluster.explain(gone.await).unwrap();
@@ -470,7 +470,7 @@ async fn reload_reads_the_files_again() {
             node.name
         );
         assert_eq!(said.lines().last(), Some(words.as_str()), "{tool}: {said}");
-        let seen = until(PATIENCE, "the new tag in the list", async || {
+        let seen = until(TIMEOUT, "the new tag in the list", async || {
             let shown = ctl(&cluster, tool, &["list", "-f", "json"]).await?;
             let shown: Vec<Value> = serde_json::from_str(&shown)?;
             Ok(shown
@@ -498,7 +498,7 @@ async fn reinit_makes_a_new_copy_and_waits_for_it() {
         assert!(said.contains(&format!("Success: reinitialize for member {name}")), "{tool}: {said}");
         assert!(said.contains(&format!("Reinitialize is completed on: {name}")), "{tool}: {said}");
         assert_ne!(copy(), old, "{tool} came back too early: {said}\n{}", cluster.report());
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
     let refused = cluster.patronictl(&["reinit", "demo", &leader.name, "--force"]).await.unwrap();
     assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -519,5 +519,5 @@ async fn reinit_says_when_no_copy_was_made() {
     assert_eq!(std::fs::metadata(node.data()).unwrap().ino(), old, "{}", cluster.report());
     node.edit(&json!({"postgresql": {"basebackup": null}})).unwrap();
     node.send("POST", "/reload", &json!({})).await.unwrap();
-    cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
+    cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
 }

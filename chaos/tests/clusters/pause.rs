@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::THREE;
 use crate::fencer::wait_armed;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pauses the cluster and waits until every member has confirmed it in the store.
 async fn pause(cluster: &Cluster) -> anyhow::Result<()> {
@@ -25,7 +25,7 @@ async fn resume(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Waits until every member key shows that the member is paused, or that it is not.
 pub async fn wait_pause(cluster: &Cluster, paused: bool) -> anyhow::Result<()> {
-    let told = until(PATIENCE, "every member to heed the pause, or its end", async || {
+    let told = until(TIMEOUT, "every member to heed the pause, or its end", async || {
         let members = cluster.store.keys(&cluster.key("members/")).await?;
         let heed = members.iter().filter(|member| {
             serde_json::from_str::<Value>(&member.value)
@@ -45,11 +45,11 @@ async fn in_pause_a_daemon_that_stops_leaves_postgres_running() {
     let (leader, _) = cluster.roles().await.unwrap();
     assert_eq!(leader.get("/cluster").await.unwrap().json()["pause"], true);
     let postmaster = leader.postmaster().unwrap();
-    leader.stop(PATIENCE).await.unwrap();
+    leader.stop(TIMEOUT).await.unwrap();
     assert_eq!(leader.postmaster(), Some(postmaster));
     leader.sql("create table paused (id int); drop table paused").await.unwrap();
     leader.start().unwrap();
-    let back = cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    let back = cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     assert_eq!(back.name, leader.name);
     assert_eq!(leader.postmaster(), Some(postmaster));
     resume(&cluster).await.unwrap();
@@ -71,10 +71,10 @@ async fn in_pause_a_daemon_that_starts_without_the_store_leaves_postgres_running
     leader.start().unwrap();
     let started = Moment::now();
     let past = async || Ok((Moment::now().since(started) > cluster.ttl() * 2).then_some(()));
-    until(PATIENCE, "the end of every deadline", past).await.unwrap();
+    until(TIMEOUT, "the end of every deadline", past).await.unwrap();
     assert_eq!(leader.postmaster(), Some(postmaster), "{}", cluster.report());
     cluster.store.thaw();
-    cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     assert_eq!(leader.postmaster(), Some(postmaster), "{}", cluster.report());
     resume(&cluster).await.unwrap();
 }
@@ -87,7 +87,7 @@ async fn in_pause_a_dead_primary_stays_dead_until_the_pause_ends() {
     pause(&cluster).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.kill_postmaster();
-    let ended = until(PATIENCE, "its end", async || Ok(leader.postmaster().is_none().then_some(())));
+    let ended = until(TIMEOUT, "its end", async || Ok(leader.postmaster().is_none().then_some(())));
     ended.await.unwrap();
     let ttl = cluster.ttl();
     let wrong = until(ttl + Duration::from_secs(3), "no", async || {
@@ -99,7 +99,7 @@ async fn in_pause_a_dead_primary_stays_dead_until_the_pause_ends() {
     });
     assert!(wrong.await.is_err(), "somebody acted in pause");
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// In pause a replica with a killed postmaster is shown as stopped (P223) until an operator
@@ -112,7 +112,7 @@ async fn in_pause_a_restart_starts_a_stopped_replica() {
     let replica = &replicas[0];
     replica.kill_postmaster();
     let key = cluster.key(&format!("members/{}", replica.name));
-    let stopped = until(PATIENCE, "the member to be published as stopped", async || {
+    let stopped = until(TIMEOUT, "the member to be published as stopped", async || {
         let members = cluster.store.keys(&key).await?;
         let stopped = members.iter().any(|member| {
             serde_json::from_str::<Value>(&member.value).is_ok_and(|value| value["state"] == "stopped")
@@ -126,7 +126,7 @@ async fn in_pause_a_restart_starts_a_stopped_replica() {
     assert_eq!(replica.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     assert_eq!(leader.cell("select pg_is_in_recovery()").await.unwrap(), "f");
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// In pause an operator's restart starts a crashed primary, and it leads again (P223).
@@ -136,11 +136,11 @@ async fn in_pause_a_restart_starts_a_crashed_primary() {
     pause(&cluster).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     leader.kill_postmaster();
-    let released = until(PATIENCE, "the lease to be given back", async || {
+    let released = until(TIMEOUT, "the lease to be given back", async || {
         Ok(cluster.store.get(&cluster.key("leader")).await?.is_none().then_some(()))
     });
     cluster.explain(released.await).unwrap();
-    let told = until(PATIENCE, "the node to say what would start its server", async || {
+    let told = until(TIMEOUT, "the node to say what would start its server", async || {
         Ok(leader.get("/why").await?.body.contains("matriarchctl restart").then_some(()))
     });
     cluster.explain(told.await).unwrap();
@@ -152,9 +152,9 @@ async fn in_pause_a_restart_starts_a_crashed_primary() {
         cluster.report()
     );
     assert_eq!(leader.cell("select pg_is_in_recovery()").await.unwrap(), "f");
-    assert_eq!(cluster.wait_leader(&[], PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_leader(&[], TIMEOUT).await.unwrap().name, leader.name);
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// In pause a switchover needs a candidate (P224). Without one it is refused (P087).
@@ -168,10 +168,10 @@ async fn in_pause_only_a_named_candidate_takes_over() {
     assert_eq!((answer.status, answer.body.as_str()), (400, text));
     let body = json!({"leader": leader.name, "candidate": replicas[0].name});
     cluster.switch_over(leader, &body).await.unwrap();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.name, replicas[0].name);
     cluster.patch_config_on(next, &json!({"pause": null})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A scheduled restart whose time passed during a pause is not run later (P098, P223).
@@ -187,9 +187,9 @@ async fn a_scheduled_restart_that_the_pause_outlasts_is_dropped() {
     pause(&cluster).await.unwrap();
     // A restart that is late by up to 5 s is still run.
     let past = async || Ok((Moment::now().since(scheduled) > Duration::from_secs(22)).then_some(()));
-    until(PATIENCE, "the time of the restart to pass", past).await.unwrap();
+    until(TIMEOUT, "the time of the restart to pass", past).await.unwrap();
     cluster.patch_config(&json!({"pause": null})).await.unwrap();
-    let dropped = until(PATIENCE, "the end of the schedule", async || {
+    let dropped = until(TIMEOUT, "the end of the schedule", async || {
         Ok(replica.log().contains("s ago, while the cluster was paused").then_some(()))
     });
     cluster.explain(dropped.await).unwrap();

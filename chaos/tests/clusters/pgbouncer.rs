@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
 pub const STATEMENT: Duration = Duration::from_secs(50);
 
@@ -55,13 +55,13 @@ pub async fn configure(cluster: &Cluster, sections: &[Value], bouncers: &[&PgBou
     }
     for bouncer in bouncers {
         let told = format!("PgBouncer at {} leads its clients to {}", bouncer.address, leader.postgres);
-        cluster.wait_log(leader, &told, PATIENCE).await.unwrap();
+        cluster.wait_log(leader, &told, TIMEOUT).await.unwrap();
     }
 }
 
 async fn switch_over(cluster: &Cluster) -> u16 {
     // With 412 no candidate was able to answer in time.
-    let answered = until(PATIENCE, "an answer of a candidate", async || {
+    let answered = until(TIMEOUT, "an answer of a candidate", async || {
         let (leader, _) = cluster.roles().await?;
         let answer = leader.send("POST", "/switchover", &json!({"leader": leader.name})).await?;
         Ok((answer.status != 412).then_some(answer.status))
@@ -83,7 +83,7 @@ async fn switchovers_and_restarts_fail_no_statement() {
     for _ in 0..3 {
         assert_eq!(switch_over(&cluster).await, 200);
         clients.work().await;
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
     let (leader, _) = cluster.roles().await.unwrap();
     assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
@@ -120,10 +120,10 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     let rest = leader.rest;
     asked.spawn(async move {
         // The daemon dies before it can answer.
-        let _ = chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), PATIENCE)
+        let _ = chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT)
             .await;
     });
-    let paused = until(PATIENCE, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
+    let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
     leader.kill_coordinator();
     open.rows("commit", STATEMENT).await.unwrap();
@@ -149,7 +149,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
 
     assert_eq!(switch_over(&cluster).await, 503);
     cluster
-        .wait_log(leader, "transactions of PgBouncer's clients were still open after 1s", PATIENCE)
+        .wait_log(leader, "transactions of PgBouncer's clients were still open after 1s", TIMEOUT)
         .await
         .unwrap();
     clients.work().await;
@@ -161,7 +161,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     section["on_transaction_timeout"] = json!("continue");
     configure(&cluster, &[section], &[]).await;
     let reloaded = async || Ok((leader.log().matches("configuration reloaded").count() >= 2).then_some(()));
-    until(PATIENCE, "the new settings", reloaded).await.unwrap();
+    until(TIMEOUT, "the new settings", reloaded).await.unwrap();
     assert_eq!(switch_over(&cluster).await, 200);
     clients.work().await;
     open.rows("commit", STATEMENT).await.unwrap_err();
@@ -183,7 +183,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     let sections: Vec<Value> = files.iter().map(|file| with("address_file", json!(file))).collect();
     configure(&cluster, &sections, &[]).await;
     let written = async || Ok(files.iter().all(|file| file.exists()).then_some(()));
-    until(PATIENCE, "the files for PgBouncer", written).await.unwrap();
+    until(TIMEOUT, "the files for PgBouncer", written).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, Some(&files[0]), "").await.unwrap();
     configure(&cluster, &sections, &[&bouncer]).await;
     let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[bouncer.address]).await;
@@ -194,7 +194,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     let line = "[databases]\\npostgres = host=%s port=%s\\n";
     let text = format!("#!/bin/sh\nprintf '{line}' \"$2\" \"$3\" > {}\n", files[0].display());
     std::fs::write(&script, text).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     configure(&cluster, &[with("command", json!(format!("sh {}", script.display())))], &[&bouncer]).await;
     assert_eq!(switch_over(&cluster).await, 200);
     clients.work().await;
@@ -210,7 +210,7 @@ async fn wrong_settings_are_named() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     // An earlier test may have left its settings, which would lead this PgBouncer to the leader.
     configure(&cluster, &[Value::Null], &[]).await;
-    cluster.wait_log(leader, "configuration reloaded", PATIENCE).await.unwrap();
+    cluster.wait_log(leader, "configuration reloaded", TIMEOUT).await.unwrap();
     let good = section(&cluster, &[bouncer.address]);
     let files = good["config_file"].as_str().unwrap().to_owned();
     let wrong = format!("set conffile = '{}'", files.replace("{name}", &replicas[0].name));
@@ -226,7 +226,7 @@ async fn wrong_settings_are_named() {
         let mut section = good.clone();
         section[key] = value;
         configure(&cluster, &[section], &[]).await;
-        cluster.wait_log(leader, said, PATIENCE).await.unwrap();
+        cluster.wait_log(leader, said, TIMEOUT).await.unwrap();
     }
 }
 
@@ -250,7 +250,7 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
     let mut running = command.spawn().unwrap();
     let ended =
-        until(PATIENCE, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
+        until(TIMEOUT, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
     let ended = ended.await;
     running.kill().unwrap();
     running.wait().unwrap();

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::pgbouncer::{PATIENCE, STATEMENT, configure};
+use crate::pgbouncer::{STATEMENT, TIMEOUT, configure};
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::matriarch(3));
 
@@ -28,15 +28,15 @@ async fn clients_wait_while_the_host_of_the_leader_is_dead() {
     let leader = cluster.roles().await.unwrap().0;
     let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     leader.kill();
-    let paused = until(PATIENCE, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
+    let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
     let rows = session.rows("select inet_server_addr()", STATEMENT).await;
     let next = cluster.explain(rows).unwrap().concat();
-    let expected = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let expected = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next, [expected.postgres.ip().to_string()]);
     assert!(!bouncer.is_paused().await.unwrap());
     leader.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A frozen daemon that goes on first sees the end of its Postgres, and pauses PgBouncer. It must end
@@ -54,11 +54,11 @@ async fn a_daemon_that_was_frozen_leaves_no_pause() {
         replica.signal(Signal::HUP);
     }
     leader.signal(Signal::STOP);
-    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     leader.signal(Signal::CONT);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let resumed =
-        until(PATIENCE, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
+        until(TIMEOUT, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
     cluster.explain(resumed.await).unwrap();
 }
 
@@ -81,24 +81,24 @@ async fn clients_wait_no_longer_than_the_limit() {
     set_tags(true);
     for replica in &replicas {
         let tagged = async || Ok(replica.get("/patroni").await?.body.contains("nofailover").then_some(()));
-        until(PATIENCE, "the tags", tagged).await.unwrap();
+        until(TIMEOUT, "the tags", tagged).await.unwrap();
     }
     leader.kill();
     let is_paused = async |wanted: bool| {
         let seen =
-            until(PATIENCE, "PgBouncer", async || Ok((bouncer.is_paused().await? == wanted).then_some(())));
+            until(TIMEOUT, "PgBouncer", async || Ok((bouncer.is_paused().await? == wanted).then_some(())));
         cluster.explain(seen.await).unwrap();
     };
     is_paused(true).await;
     is_paused(false).await;
     set_tags(false);
     leader.start().unwrap();
-    let served = until(PATIENCE, "an answer of the next primary", async || {
+    let served = until(TIMEOUT, "an answer of the next primary", async || {
         let session = SqlSession::open(bouncer.address, STATEMENT).await?;
         Ok(Some(session.rows("select 1", STATEMENT).await?))
     });
     cluster.explain(served.await).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// What is killed during a switchover.
@@ -132,7 +132,7 @@ async fn kill_during_switchovers(victim: Victim) {
         asked.spawn(async move {
             // The answer may not come.
             let _ =
-                chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), PATIENCE)
+                chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT)
                     .await;
         });
         let moment = Duration::from_millis(fastrand::u64(0..SWITCHOVER));
@@ -151,7 +151,7 @@ async fn kill_during_switchovers(victim: Victim) {
             Victim::Candidate => candidate.start().unwrap(),
             Victim::PgBouncer => {}
         }
-        cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
         cluster.explain(clients.work().await).unwrap();
         let seen = clients.end().await;
         println!(

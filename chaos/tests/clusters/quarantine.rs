@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::pause::wait_pause;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SCOPE: &str = "demo";
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::tested(3));
@@ -35,10 +35,10 @@ pub async fn reinitialize(cluster: &Cluster, node: &ClusterNode, leader: &Cluste
     let newest = async || anyhow::Ok(entries(node, "retired").await?.pop());
     let before = newest().await.unwrap();
     cluster.explain(node.reinitialize(&json!({})).await).unwrap();
-    let aside = until(PATIENCE, "a new entry", async || Ok((newest().await? > before).then_some(())));
+    let aside = until(TIMEOUT, "a new entry", async || Ok((newest().await? > before).then_some(())));
     cluster.explain(aside.await).unwrap();
-    cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 async fn rows(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
@@ -50,7 +50,7 @@ async fn rows(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
 /// Waits until the store has the last line of the node's audit log.
 async fn wait_remembered(cluster: &Cluster, node: &ClusterNode) {
     let words = format!("{}: whole, ", node.name);
-    let told = until(PATIENCE, "a whole audit that the store remembers", async || {
+    let told = until(TIMEOUT, "a whole audit that the store remembers", async || {
         let ended = cluster.matriarchctl(&["audit", "verify", SCOPE, &node.name]).await?;
         let good = ended.code == Some(0)
             && ended.out.contains(&words)
@@ -124,7 +124,7 @@ async fn an_audit_that_was_changed_or_cut_is_found() {
         .data()
         .with_file_name(format!("{}.audit", node.data().file_name().and_then(|name| name.to_str()).unwrap()));
     // It may have begun to free one before the pause.
-    let ended = until(PATIENCE, "the end of the last act", async || {
+    let ended = until(TIMEOUT, "the end of the last act", async || {
         let text = std::fs::read_to_string(&file)?;
         Ok(text.lines().last().filter(|line| !line.contains("begun")).map(|_| text.clone()))
     });
@@ -161,7 +161,7 @@ pub async fn entries(node: &ClusterNode, kind: &str) -> anyhow::Result<Vec<Strin
 
 /// The last data directory that was moved aside.
 pub async fn last(node: &ClusterNode) -> anyhow::Result<String> {
-    until(PATIENCE, "a directory in the quarantine", async || Ok(entries(node, "retired").await?.pop())).await
+    until(TIMEOUT, "a directory in the quarantine", async || Ok(entries(node, "retired").await?.pop())).await
 }
 
 /// The path of a node's quarantine.
@@ -176,7 +176,7 @@ pub async fn part(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNo
     leader.sql("create table diverged (id int); insert into diverged values (1)").await?;
     let mut receivers = Vec::new();
     for replica in &replicas {
-        let there = until(PATIENCE, "the first row on the replica", async || {
+        let there = until(TIMEOUT, "the first row on the replica", async || {
             let rows = replica.sql("select id from diverged").await.unwrap_or_default();
             Ok((rows.concat() == ["1"]).then_some(()))
         });
@@ -193,7 +193,7 @@ pub async fn part(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNo
         chaos::cluster::process::signal(pid, Signal::TERM);
         chaos::cluster::process::signal(pid, Signal::CONT);
     }
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
     leader.start()?;
     Ok((leader, next))
 }
@@ -202,12 +202,12 @@ pub async fn part(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNo
 /// in the quarantine. Returns that entry.
 pub async fn diverge<'a>(cluster: &'a Cluster, kind: &str) -> anyhow::Result<(&'a ClusterNode, String)> {
     let (leader, next) = part(cluster).await?;
-    let entry = until(PATIENCE, "the old directory in the quarantine", async || {
+    let entry = until(TIMEOUT, "the old directory in the quarantine", async || {
         Ok(entries(leader, kind).await.unwrap_or_default().pop())
     });
     let entry = entry.await?;
-    cluster.wait_streaming(leader, next, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_streaming(leader, next, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok((leader, entry))
 }
 
@@ -227,7 +227,7 @@ pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> an
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(&node.dir);
         RunAs::choose()?.apply(&mut shell);
-        chaos::cluster::process::end_of(shell, PATIENCE).await
+        chaos::cluster::process::end_of(shell, TIMEOUT).await
     };
     let started = run(&there(commands.unwrap_or_default())).await?;
     anyhow::ensure!(started.code == Some(0), "{started:?}");
@@ -264,7 +264,7 @@ pub async fn two_people_lose_it(cluster: &Cluster, node: &ClusterNode, entry: &s
 pub async fn free(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<ProgramOutput> {
     let shown = |log: &str| log.matches("type the words: ").count();
     let before = shown(&node.log());
-    let words = until(PATIENCE, "the words in the log", async || {
+    let words = until(TIMEOUT, "the words in the log", async || {
         let log = node.log();
         let last = log.rsplit("type the words: ").next().and_then(|rest| rest.lines().next());
         Ok(last.filter(|_| shown(&log) > before).map(|words| format!("{words}\n")))
@@ -298,17 +298,17 @@ pub async fn put_back(cluster: &Cluster, node: &ClusterNode, entry: &str) -> any
     let restored =
         cluster.matriarchctl(&["quarantine", "restore", SCOPE, &node.name, entry, "--force"]).await?;
     anyhow::ensure!(restored.code == Some(0), "{restored:?}");
-    let there = until(PATIENCE, "the old directory in its place", async || {
+    let there = until(TIMEOUT, "the old directory in its place", async || {
         Ok((inode(&node.data()).ok() == Some(old)).then_some(()))
     });
     there.await?;
     leader.sql("create table since (id int); insert into since values (7)").await?;
-    cluster.wait_streaming(node, leader, PATIENCE).await?;
-    let row = until(PATIENCE, "a new row on it", async || {
+    cluster.wait_streaming(node, leader, TIMEOUT).await?;
+    let row = until(TIMEOUT, "a new row on it", async || {
         Ok((node.sql("select id from since").await.unwrap_or_default().concat() == ["7"]).then_some(()))
     });
     row.await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     anyhow::ensure!(inode(&node.data())? == old, "it was cloned anew");
     Ok(())
 }
@@ -348,11 +348,11 @@ async fn repeated_reinitializations_keep_one_old_directory() {
         reinitialize(&cluster, node, leader).await;
     }
     let newest = last(node).await.unwrap();
-    let alone = until(3 * PATIENCE, "one old directory", async || {
+    let alone = until(3 * TIMEOUT, "one old directory", async || {
         Ok((entries(node, "retired").await? == [newest.clone()]).then_some(()))
     });
     cluster.explain(alone.await).unwrap();
-    let shown = until(PATIENCE, "its space in the list", async || {
+    let shown = until(TIMEOUT, "its space in the list", async || {
         let rows = rows(&cluster, &["list", "-f", "json"]).await;
         Ok(rows
             .iter()
@@ -379,7 +379,7 @@ async fn old_entries_are_purged_if_other_members_have_their_data() {
         let covered = last(node).await?;
         anyhow::ensure!(covered != unique, "nothing else was moved aside");
         // The node checks this once a minute.
-        let gone = until(3 * PATIENCE, "the end of what others have", async || {
+        let gone = until(3 * TIMEOUT, "the end of what others have", async || {
             Ok((!entries(node, "retired").await?.contains(&covered)).then_some(()))
         });
         gone.await?;

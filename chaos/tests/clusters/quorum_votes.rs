@@ -11,7 +11,7 @@ use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The leader dies while one standby cannot reach the store. The other standby needs its vote. The
 /// vote counts only after this standby has stopped replicating from the old leader.
@@ -29,8 +29,8 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     voter.edit(&json!({"etcd3": {"hosts": [way.to_string()], "use_proxies": true}})).unwrap();
     voter.kill_coordinator();
     voter.start().unwrap();
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
-    let named = until(PATIENCE, "both standbys in the record", async || {
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    let named = until(TIMEOUT, "both standbys in the record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
         let both = |text: &str| replicas.iter().all(|replica| text.contains(&replica.name));
         Ok(record.filter(|record| both(&record.value) && record.value.contains("\"quorum\":1")))
@@ -46,12 +46,12 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     // End the leader's lease first. If the standby's member key expired before it, the standby
     // would have no vote.
     cluster.store.revoke(lease).await.unwrap();
-    let next = cluster.explain(cluster.wait_leader(&[&leader.name], PATIENCE).await).unwrap();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     println!("{} led {:?} after the leader was killed", next.name, Moment::now().since(killed));
     assert_eq!(next.name, candidate.name);
-    cluster.wait_log(voter, "reports that it is the new leader", PATIENCE).await.unwrap();
+    cluster.wait_log(voter, "reports that it is the new leader", TIMEOUT).await.unwrap();
     chaos::cluster::process::signal(frozen, Signal::CONT);
-    cluster.explain(cluster.wait_streaming(voter, next, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(voter, next, TIMEOUT).await).unwrap();
     leader.start().unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
     relay.kill().unwrap();

@@ -8,7 +8,7 @@ use chaos::cluster::process::{self, ProgramOutput};
 use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn decisions(node: &ClusterNode) -> PathBuf {
     node.dir.join("data.decisions")
@@ -21,7 +21,7 @@ fn newest(node: &ClusterNode) -> PathBuf {
 async fn replay(cluster: &Cluster, files: &[PathBuf]) -> ProgramOutput {
     let mut command = std::process::Command::new(&cluster.tools.chaos);
     command.arg("replay").args(files);
-    process::end_of(command, PATIENCE).await.unwrap()
+    process::end_of(command, TIMEOUT).await.unwrap()
 }
 
 /// The decisions that `matriarchctl why` shows with these arguments.
@@ -40,10 +40,10 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
     let cluster = Cluster::healthy(Spec::tested(3)).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
 
     // Running nodes are asked over REST. For dead nodes the files are read.
-    let promoted = until(PATIENCE, "the promotion in what is told", async || {
+    let promoted = until(TIMEOUT, "the promotion in what is told", async || {
         let told = told(&cluster, &["--last", "50"]).await;
         Ok(says(&told, &next.name, "no action. I am the leader with the lock").then_some(told))
     });
@@ -61,7 +61,7 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
     assert!(says(&dead, &leader.name, "no action. I am the leader with the lock"), "{dead:?}");
 
     leader.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     // After a restart the node still knows its earlier decisions.
     let remembered = told(&cluster, &["--last", "200", "-m", &leader.name]).await;
     assert!(says(&remembered, &leader.name, "no action. I am the leader with the lock"), "{remembered:?}");
@@ -108,8 +108,8 @@ async fn nothing_that_the_disk_does_disturbs_a_node() {
     std::fs::create_dir(decisions(full)).unwrap();
     std::os::unix::fs::symlink("/dev/full", newest(full)).unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    let complained = until(PATIENCE, "the complaint", async || {
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let complained = until(TIMEOUT, "the complaint", async || {
         Ok(full.log().contains("decisions cannot be recorded").then_some(()))
     });
     cluster.explain(complained.await).unwrap();
@@ -120,12 +120,12 @@ async fn nothing_that_the_disk_does_disturbs_a_node() {
     // The daemon is killed while it writes a line.
     let line = std::fs::read_to_string(newest(torn)).unwrap().lines().last().unwrap().to_owned();
     torn.kill();
-    cluster.explain(cluster.wait_leader(&[&torn.name], PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_leader(&[&torn.name], TIMEOUT).await).unwrap();
     let begun = std::fs::read_to_string(newest(torn)).unwrap() + &line[..line.len() / 2];
     std::fs::write(newest(torn), &begun).unwrap();
     torn.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    let grown = until(PATIENCE, "decisions behind the torn one", async || {
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let grown = until(TIMEOUT, "decisions behind the torn one", async || {
         let text = std::fs::read_to_string(newest(torn))?;
         Ok(text.strip_prefix(&begun).is_some_and(|more| more.lines().count() > 2).then_some(()))
     });
@@ -138,7 +138,7 @@ async fn nothing_that_the_disk_does_disturbs_a_node() {
     let lines = || std::fs::read_to_string(newest(idle)).unwrap().lines().count();
     let (mut before, mut since) = (lines(), dcs::Moment::now());
     let rest = Duration::from_secs(12);
-    let rested = until(PATIENCE * 5, "twelve seconds without a line", async || {
+    let rested = until(TIMEOUT * 5, "twelve seconds without a line", async || {
         if lines() != before {
             (before, since) = (lines(), dcs::Moment::now());
         }

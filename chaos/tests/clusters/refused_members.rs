@@ -13,7 +13,7 @@ use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::embedded(3));
 
@@ -41,7 +41,7 @@ async fn victim(cluster: &Cluster) -> &ClusterNode {
 /// has stopped.
 async fn wait_outside(cluster: &Cluster, outside: usize) {
     let what = format!("{outside} of 3 members of the store outside");
-    let seen = until(PATIENCE, &what, async || {
+    let seen = until(TIMEOUT, &what, async || {
         let seen = store_members(cluster).await?;
         let silent = seen.iter().filter(|member| member["State"] != "reachable").count();
         Ok(((seen.len(), silent) == (3, outside)).then_some(()))
@@ -68,12 +68,12 @@ async fn outside_of(
     let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let (node, postmaster) = (victim(cluster).await, leader.postmaster());
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     let before = node.log();
     spoil(cluster, node).await;
     node.start().unwrap();
     let what = format!("{} to say {words:?}", node.name);
-    let said = until(PATIENCE, &what, async || {
+    let said = until(TIMEOUT, &what, async || {
         let said = said_since(node, &before);
         Ok(said.lines().any(|line| words.iter().all(|word| line.contains(word))).then_some(said))
     });
@@ -84,7 +84,7 @@ async fn outside_of(
     );
     wait_outside(cluster, 1).await;
     assert_ne!(node.code("/primary").await, 200);
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     assert_no_flood(&said_since(node, &before));
     mend(node).await;
     node.start().unwrap();
@@ -135,11 +135,11 @@ async fn the_identity_of_another_member_is_refused() {
     let name = victim(&cluster).await.name.clone();
     let other = replicas.into_iter().find(|replica| replica.name != name).unwrap();
     // Stop the member first. A copy of changing files would be damaged, which is a different fault.
-    other.stop(PATIENCE).await.unwrap();
+    other.stop(TIMEOUT).await.unwrap();
     let copied = cluster.dir().join("copied");
     copy(&other.dir.join("raft"), &copied);
     other.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let spoil = async |_: &Cluster, node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("own"));
         rename(&copied, &node.dir.join("raft"));
@@ -155,7 +155,7 @@ async fn the_identity_of_another_member_is_refused() {
 #[tokio::test]
 async fn a_member_of_another_store_is_refused() {
     let stranger = Cluster::healthy(Spec::embedded(1)).await.unwrap();
-    stranger.nodes[0].stop(PATIENCE).await.unwrap();
+    stranger.nodes[0].stop(TIMEOUT).await.unwrap();
     let foreign = stranger.nodes[0].dir.join("raft");
     let spoil = async |_: &Cluster, node: &ClusterNode| {
         rename(&node.dir.join("raft"), &node.dir.join("own"));
@@ -176,7 +176,7 @@ async fn an_open_store_listens_on_loopback_only() {
     let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
     node.edit(&json!({"raft": {"password": null, "bind_addr": format!("0.0.0.0:{port}")}})).unwrap();
     node.start().unwrap();
-    let status = node.wait_end(PATIENCE).await.unwrap();
+    let status = node.wait_end(TIMEOUT).await.unwrap();
     let log = node.log();
     assert_eq!(status, Some(1), "{log}");
     assert!(
@@ -186,7 +186,7 @@ async fn an_open_store_listens_on_loopback_only() {
     assert!(!node.data().exists() && !log.contains("panicked"), "{log}");
     node.edit(&json!({"raft": {"bind_addr": null}})).unwrap();
     node.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A second daemon with the same directory or address of the store exits and names the conflict.
@@ -212,19 +212,19 @@ async fn a_second_daemon_of_a_member_is_refused() {
     let dir = cluster.dir().join("second");
     let second = ClusterNode::prepare(&tree, leader.program, exe, dir, &RunAs::choose().unwrap()).unwrap();
     second.start().unwrap();
-    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1), "{}", second.log());
+    assert_eq!(second.wait_end(TIMEOUT).await.unwrap(), Some(1), "{}", second.log());
     assert!(second.log().contains("cannot listen at"), "{}", second.log());
 
     second.edit(&json!({"raft": {"self_addr": at(2222)}})).unwrap();
     second.start().unwrap();
-    assert_eq!(second.wait_end(PATIENCE).await.unwrap(), Some(1), "{}", second.log());
+    assert_eq!(second.wait_end(TIMEOUT).await.unwrap(), Some(1), "{}", second.log());
     let log = second.log();
     assert!(
         log.contains(&leader.dir.join("raft").display().to_string()) && !log.contains("panicked"),
         "{log}"
     );
     assert_eq!(leader.postmaster(), postmaster);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// The certificate and key of a certificate authority.
@@ -279,12 +279,12 @@ async fn members_verify_each_others_certificates() {
         node.edit(&json!({"raft": {"password": null, "cacert": cacert, "cert": cert, "key": key}})).unwrap();
         node.start().unwrap();
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
 
     // The old leader returns with a certificate of another authority.
     let index = (0u8..).zip(&cluster.nodes).find(|(_, node)| node.name == leader.name).unwrap().0;
@@ -294,16 +294,16 @@ async fn members_verify_each_others_certificates() {
     let [cert, key] = MemberCa::new().issue(leader, &host);
     leader.edit(&json!({"raft": {"cert": cert, "key": key}})).unwrap();
     leader.start().unwrap();
-    let told = until(PATIENCE, "a word about the certificate", async || {
+    let told = until(TIMEOUT, "a word about the certificate", async || {
         let said = said_since(leader, &before);
         Ok(said.contains("the certificates do not fit").then_some(said))
     });
     let said = cluster.explain(told.await).unwrap();
     assert!(!said.contains("panicked"), "{said}");
-    assert_eq!(cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap().name, next.name);
-    leader.stop(PATIENCE).await.unwrap();
+    assert_eq!(cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap().name, next.name);
+    leader.stop(TIMEOUT).await.unwrap();
     leader.edit(&json!({"raft": {"cert": own["raft"]["cert"], "key": own["raft"]["key"]}})).unwrap();
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
 }

@@ -13,7 +13,7 @@ use crate::backups::{done, shell};
 use crate::fake_programs::{dismiss, stand_in};
 use crate::ttl_change::change_ttl;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
     node.cell("select pg_postmaster_start_time()").await
@@ -42,7 +42,7 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
     leader.checkpoint().await?;
     let lsn = leader.cell("select pg_current_wal_flush_lsn()").await?;
     for replica in &replicas {
-        let has_all = until(PATIENCE, "the first row on the replica", async || {
+        let has_all = until(TIMEOUT, "the first row on the replica", async || {
             let sql = format!("select pg_last_wal_replay_lsn() >= '{lsn}'");
             Ok((replica.cell(&sql).await? == "t").then_some(()))
         });
@@ -57,8 +57,8 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
         chaos::cluster::process::signal(pid, Signal::TERM);
         chaos::cluster::process::signal(pid, Signal::CONT);
     }
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await?;
-    let written = until(PATIENCE, "a write on the new leader", async || {
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
+    let written = until(TIMEOUT, "a write on the new leader", async || {
         next.sql("insert into diverged values (4)").await.map(|_| Some(()))
     });
     cluster.explain(written.await)?;
@@ -71,13 +71,13 @@ pub async fn diverge(cluster: &Cluster) -> anyhow::Result<()> {
     let writer = next.cell(writer).await?.parse()?;
     chaos::cluster::process::signal(writer, Signal::STOP);
     leader.start()?;
-    let streams = cluster.wait_streaming(leader, next, PATIENCE).await;
+    let streams = cluster.wait_streaming(leader, next, TIMEOUT).await;
     chaos::cluster::process::signal(writer, Signal::CONT);
     streams?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let ids = ids(cluster, "diverged").await?;
     anyhow::ensure!(ids == ["1", "4"], "the rows are {ids:?}");
-    let there = until(PATIENCE, "the new row on the old primary", async || {
+    let there = until(TIMEOUT, "the new row on the old primary", async || {
         let rows = leader.sql("select id from diverged order by id").await?;
         Ok((rows.concat() == ["1", "4"]).then_some(()))
     });
@@ -111,12 +111,12 @@ async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
     replica.checkpoint().await.unwrap();
     done(&cluster, &["resume", "--wait"]).await;
     let rewound = "select pg_is_in_recovery() and to_regclass('lost') is null";
-    cluster.wait_answer(replica, rewound, "t", PATIENCE).await.unwrap();
+    cluster.wait_answer(replica, rewound, "t", TIMEOUT).await.unwrap();
     let saved = shell(cluster.dir(), &format!("find . -path '*/fork-wal/*' -name {first}"));
     assert_ne!(saved, "", "{first} is not in the quarantine");
 
     let request = json!({"leader": leader.name, "candidate": replica.name});
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     cluster.switch_over(leader, &request).await.unwrap();
     // The role for pg_rewind has made no login that Postgres refuses.
     assert_eq!(shell(cluster.dir(), "grep -rl --include='*.log' 'permission denied to set' . || true"), "");
@@ -144,7 +144,7 @@ async fn an_old_primary_is_rewound_where_there_is_an_archive() {
     cluster.patch_config(&restore(&json!("cp /nonexistent/%f %p"))).await.unwrap();
     diverge(&cluster).await.unwrap();
     cluster.patch_config(&restore(&json!(null))).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// The recovery takes longer than `pg_ctl_timeout` and the `ttl`. The cluster waits for it
@@ -163,7 +163,7 @@ async fn a_long_recovery_is_waited_for_if_no_replica_has_all_wal() {
         chaos::cluster::process::signal(pid, Signal::TERM);
         chaos::cluster::process::signal(pid, Signal::CONT);
     }
-    let back = cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    let back = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert_eq!(back.name, leader.name, "{}", cluster.report());
     assert_eq!(back.cell("select it from alone").await.unwrap(), "7");
     leader.sql("drop table alone").await.unwrap();
@@ -185,12 +185,12 @@ async fn a_killed_daemon_adopts_its_running_postgres() {
             cluster.store.get(&cluster.key(&format!("members/{}", node.name))).await.unwrap().unwrap().lease;
         node.kill_coordinator();
         node.start().unwrap();
-        let renewed = until(PATIENCE, "the member's key on a new lease", async || {
+        let renewed = until(TIMEOUT, "the member's key on a new lease", async || {
             let key = cluster.store.get(&cluster.key(&format!("members/{}", node.name))).await?;
             Ok(key.filter(|key| key.lease != lease).map(|_| ()))
         });
         cluster.explain(renewed.await).unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(postmaster_start(node).await.unwrap(), start, "Postgres of {} was restarted", node.name);
     }
     assert_eq!(cluster.roles().await.unwrap().0.name, leader.name);
@@ -204,12 +204,12 @@ async fn a_replica_whose_data_is_gone_is_cloned_again() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
-    replica.stop(PATIENCE).await.unwrap();
+    replica.stop(TIMEOUT).await.unwrap();
     #[allow(clippy::disallowed_methods, reason = "a disk that was replaced: the test plays the operator")]
     std::fs::rename(replica.data(), replica.dir.join("taken-away")).unwrap();
     replica.start().unwrap();
-    cluster.wait_streaming(replica, leader, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let id = "select system_identifier from pg_control_system()";
     assert_eq!(replica.cell(id).await.unwrap(), leader.cell(id).await.unwrap());
 }
@@ -248,23 +248,23 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
     leader.sql("insert into torn select generate_series(2, 9999)").await.unwrap();
     let to = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
     let replica = replicas[0];
-    let arrived = until(PATIENCE, "the rows on the replica", async || {
+    let arrived = until(TIMEOUT, "the rows on the replica", async || {
         let sql = format!("select pg_last_wal_replay_lsn() >= '{to}'");
         Ok((replica.cell(&sql).await? == "t").then_some(()))
     });
     cluster.explain(arrived.await).unwrap();
     // A clean stop records the replayed position. The standby is consistent only after it has
     // reached this again.
-    replica.stop(PATIENCE).await.unwrap();
+    replica.stop(TIMEOUT).await.unwrap();
     tear(replica, &from).unwrap();
     leader.kill();
     replicas[1].kill();
-    let vacant = until(PATIENCE, "a vacant lease", async || {
+    let vacant = until(TIMEOUT, "a vacant lease", async || {
         Ok(cluster.store.get(&cluster.key("leader")).await?.is_none().then_some(()))
     });
     vacant.await.unwrap();
     replica.start().unwrap();
-    let starts = until(PATIENCE, "its Postgres, not consistent", async || {
+    let starts = until(TIMEOUT, "its Postgres, not consistent", async || {
         let log = std::fs::read_to_string(replica.dir.join("data.log")).unwrap_or_default();
         Ok((replica.postmaster().is_some() && log.contains("invalid magic number 0000")).then_some(()))
     });
@@ -272,9 +272,9 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
     assert!(replica.cell("select 1").await.is_err());
     leader.start().unwrap();
     replicas[1].start().unwrap();
-    let leads = cluster.wait_leader(&[], PATIENCE).await.unwrap();
-    cluster.wait_streaming(replica, leads, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leads = cluster.wait_leader(&[], TIMEOUT).await.unwrap();
+    cluster.wait_streaming(replica, leads, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(replica.cell("select count(*) from torn").await.unwrap(), "9999");
 }
 
@@ -286,17 +286,17 @@ async fn a_former_primary_that_is_alone_leads_again() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table alone (id int); insert into alone values (7)").await.unwrap();
     for replica in &replicas {
-        replica.stop(PATIENCE).await.unwrap();
+        replica.stop(TIMEOUT).await.unwrap();
     }
-    leader.stop(PATIENCE).await.unwrap();
+    leader.stop(TIMEOUT).await.unwrap();
     leader.start().unwrap();
-    let again = cluster.wait_leader(&[], PATIENCE).await.unwrap();
+    let again = cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     assert_eq!(again.name, leader.name);
     assert_eq!(ids(&cluster, "alone").await.unwrap(), ["7"]);
     for replica in &replicas {
         replica.start().unwrap();
     }
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A replica is reinitialized on request, also from the leader itself (P101). The leader refuses
@@ -311,8 +311,8 @@ async fn a_replica_is_reinitialised_and_a_leader_refuses() {
     let inode = || std::fs::metadata(replica.data().join("global")).map(|found| found.ino());
     let before = inode().unwrap();
     replica.reinitialize(&json!({"from_leader": true})).await.unwrap();
-    let cloned = until(PATIENCE, "a fresh copy", async || Ok((inode()? != before).then_some(())));
+    let cloned = until(TIMEOUT, "a fresh copy", async || Ok((inode()? != before).then_some(())));
     cluster.explain(cloned.await).unwrap();
-    cluster.wait_streaming(replica, leader, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

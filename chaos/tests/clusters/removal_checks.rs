@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::approvals::{ALICE, BOB, agree, call, users, waiting};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Device and inode of the files that a running server never replaces, and of the quarantine's
 /// entries.
@@ -46,7 +46,7 @@ async fn refused(node: &ClusterNode, words: &str) -> anyhow::Result<()> {
     let before = inodes(node)?;
     let start = node.cell("select pg_postmaster_start_time()").await?;
     // A busy node or leader may first give another reason.
-    let answered = until(PATIENCE, words, async || {
+    let answered = until(TIMEOUT, words, async || {
         let answer = node.send("POST", "/reinitialize", &json!({})).await?;
         anyhow::ensure!(answer.status != 503 || answer.body.contains(words), "{answer:?}");
         Ok(Some(answer))
@@ -73,7 +73,7 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
     // Proof 6: enough disk space for the copy.
     let space = |value: Value| json!({"matriarch": {"min_free_space": value}});
     cluster.patch_config(&space(json!("900TB"))).await?;
-    let noticed = until(PATIENCE, "a refusal for want of space", async || {
+    let noticed = until(TIMEOUT, "a refusal for want of space", async || {
         let asked = refused(replica, "a copy beside it needs").await;
         Ok(asked.is_ok().then_some(()))
     });
@@ -84,15 +84,14 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
     anyhow::ensure!(answer.status == 503 && answer.body.contains("leader"), "{answer:?}");
     // Without these problems the request succeeds.
     let old = inodes(replica)?;
-    let goes = until(PATIENCE, "a new copy", async || {
+    let goes = until(TIMEOUT, "a new copy", async || {
         Ok((replica.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
     });
     goes.await?;
-    cluster.wait_streaming(replica, leader, PATIENCE).await?;
-    let exchanged =
-        until(PATIENCE, "another directory", async || Ok((inodes(replica)? != old).then_some(())));
+    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
+    let exchanged = until(TIMEOUT, "another directory", async || Ok((inodes(replica)? != old).then_some(())));
     exchanged.await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(())
 }
 
@@ -110,7 +109,7 @@ async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.store.put(&key, "n9: a rewind of n9").await?;
     let old = inodes(one)?;
     one.reinitialize(&json!({})).await?;
-    let told = until(PATIENCE, "it says that it waits", async || {
+    let told = until(TIMEOUT, "it says that it waits", async || {
         Ok(one.log().contains("the lock is held by n9: a rewind of n9").then_some(()))
     });
     told.await?;
@@ -118,10 +117,10 @@ async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
         inodes(one)?.get(&one.data().display().to_string()) == old.get(&one.data().display().to_string())
     );
     cluster.store.delete(&key).await?;
-    cluster.wait_streaming(one, leader, PATIENCE).await?;
-    let exchanged = until(PATIENCE, "another directory", async || Ok((inodes(one)? != old).then_some(())));
+    cluster.wait_streaming(one, leader, TIMEOUT).await?;
+    let exchanged = until(TIMEOUT, "another directory", async || Ok((inodes(one)? != old).then_some(())));
     exchanged.await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     // Two requests at the same time run one after the other, and the key is deleted at the end.
     let before = [(one, inode(one)?), (other, inode(other)?)];
     for node in [one, other] {
@@ -130,13 +129,13 @@ async fn waits_for_its_turn(cluster: &Cluster) -> anyhow::Result<()> {
     for (node, old) in before {
         // Do not count the entries of the quarantine: an older one may be freed at any time.
         let exchanged =
-            until(2 * PATIENCE, "both exchanged", async || Ok((inode(node)? != old).then_some(())));
+            until(2 * TIMEOUT, "both exchanged", async || Ok((inode(node)? != old).then_some(())));
         exchanged.await?;
-        cluster.wait_streaming(node, leader, PATIENCE).await?;
+        cluster.wait_streaming(node, leader, TIMEOUT).await?;
     }
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     // If the store is slow, the key disappears only when its lease expires.
-    let free = until(PATIENCE, "the turn given back", async || {
+    let free = until(TIMEOUT, "the turn given back", async || {
         Ok(cluster.store.get(&key).await?.is_none().then_some(()))
     });
     free.await
@@ -152,7 +151,7 @@ async fn one_member_at_a_time_acts_on_a_data_directory() {
 
 /// The name of the synchronous standby in the sync key.
 async fn synchronous_standby(cluster: &Cluster) -> anyhow::Result<String> {
-    until(PATIENCE, "a synchronous standby in the record", async || {
+    until(TIMEOUT, "a synchronous standby in the record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
         let record: Value = record.and_then(|key| serde_json::from_str(&key.value).ok()).unwrap_or_default();
         Ok(record["sync_standby"].as_str().map(str::to_owned))
@@ -171,7 +170,7 @@ async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
     let other =
         *replicas.iter().find(|node| node.name != standby.name).ok_or_else(|| anyhow::anyhow!("no third"))?;
     leader.sql("create table promised (id int); insert into promised values (1)").await?;
-    let has_it = until(PATIENCE, "the first row on the asynchronous replica", async || {
+    let has_it = until(TIMEOUT, "the first row on the asynchronous replica", async || {
         let rows = other.sql("select count(*) from promised").await.unwrap_or_default();
         Ok((rows.concat() == ["1"]).then_some(()))
     });
@@ -185,19 +184,19 @@ async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
     chaos::cluster::process::signal(receiver, Signal::TERM);
     chaos::cluster::process::signal(receiver, Signal::CONT);
     // An operator accepts the loss and names the asynchronous replica as candidate.
-    let taken = until(PATIENCE, "a failover to the asynchronous replica", async || {
+    let taken = until(TIMEOUT, "a failover to the asynchronous replica", async || {
         let answer = other.send("POST", "/failover", &json!({"candidate": other.name})).await?;
         Ok((answer.status == 200).then_some(()))
     });
     taken.await?;
-    cluster.wait_leader(&[&leader.name, &standby.name], PATIENCE).await?;
+    cluster.wait_leader(&[&leader.name, &standby.name], TIMEOUT).await?;
     other.sql("insert into promised values (3)").await?;
     let before = [inode(leader)?, inode(standby)?];
     for node in [leader, standby] {
         node.start()?;
     }
     for node in [leader, standby] {
-        let told = until(PATIENCE, "acknowledged_data_at_risk", async || {
+        let told = until(TIMEOUT, "acknowledged_data_at_risk", async || {
             Ok(node.log().contains("acknowledged_data_at_risk").then_some(()))
         });
         told.await?;
@@ -220,18 +219,18 @@ async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
     // A loss on the standby was not approved. An operator can also move its directory aside, and
     // then it clones itself.
     at_risk(standby).await?;
-    standby.stop(PATIENCE).await?;
+    standby.stop(TIMEOUT).await?;
     #[allow(clippy::disallowed_methods, reason = "the test plays the operator")]
     std::fs::rename(standby.data(), standby.dir.join("looked-at"))?;
     standby.start()?;
-    cluster.wait_streaming(standby, other, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_streaming(standby, other, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(())
 }
 
 /// Checks that a reinitialization is refused. Waits first until no repair is running.
 async fn at_risk(node: &ClusterNode) -> anyhow::Result<()> {
-    let answer = until(PATIENCE, "an answer between two repairs", async || {
+    let answer = until(TIMEOUT, "an answer between two repairs", async || {
         let answer = node.send("POST", "/reinitialize", &json!({})).await?;
         Ok((!answer.body.contains("in progress")).then_some(answer))
     });
@@ -257,11 +256,11 @@ async fn agreed_loss(cluster: &Cluster, node: &ClusterNode, leader: &ClusterNode
     // The node tries to rejoin every few seconds, and is still refused.
     let gone = until(Duration::from_secs(15), "its end", async || Ok((inode(node)? != old).then_some(())));
     anyhow::ensure!(gone.await.is_err(), "it went although nobody asked for this node");
-    let goes = until(PATIENCE, "a new copy that was asked for", async || {
+    let goes = until(TIMEOUT, "a new copy that was asked for", async || {
         Ok((node.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
     });
     goes.await?;
-    cluster.wait_streaming(node, leader, PATIENCE).await?;
+    cluster.wait_streaming(node, leader, TIMEOUT).await?;
     let kept =
         std::fs::read_dir(node.dir.join("data.quarantine"))?.flatten().map(|entry| entry.path().join("data"));
     let kept = kept.filter_map(|data| std::fs::symlink_metadata(data).ok()).any(|found| found.ino() == old);

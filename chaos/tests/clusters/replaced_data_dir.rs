@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::quarantine::{entries, free, reinitialize, users};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The steps at which the daemon can be killed, and if the copy is already in place.
 const STEPS: [(&str, bool); 7] = [
@@ -48,22 +48,22 @@ fn quarantine(node: &ClusterNode) -> anyhow::Result<(Vec<PathBuf>, usize)> {
 async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Result<()> {
     let (leader, replicas) = cluster.roles().await?;
     let replica = replicas[0];
-    replica.stop(PATIENCE).await?;
+    replica.stop(TIMEOUT).await?;
     let file = replica.file().display().to_string();
     replica.start_with(&[file], &[("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())])?;
-    cluster.wait_streaming(replica, leader, PATIENCE).await?;
+    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
     let (old, (before, _)) = (inode(&replica.data())?, quarantine(replica)?);
     leader.sql(&format!("insert into kept values ('{step}')")).await?;
     replica.reinitialize(&json!({})).await?;
-    let code = replica.wait_end(PATIENCE).await?;
+    let code = replica.wait_end(TIMEOUT).await?;
     anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
     // At every step, one of the two directories must be complete and in place.
     let there = inode(&replica.data())?;
     anyhow::ensure!((there != old) == exchanged, "before the restart: {there} instead of {old}");
     anyhow::ensure!(replica.data().join("PG_VERSION").exists() && replica.data().join("global").exists());
     replica.start()?;
-    cluster.wait_streaming(replica, leader, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     anyhow::ensure!(inode(&replica.data())? == there, "another directory after the restart");
     let (after, unfinished) = quarantine(replica)?;
     anyhow::ensure!(unfinished == 0, "an unfinished copy was left");
@@ -74,7 +74,7 @@ async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Resu
         let ticket = std::fs::read_to_string(entry.join("ticket.json"))?;
         anyhow::ensure!(ticket.contains("\"done\": true"), "{ticket}");
     }
-    let arrived = until(PATIENCE, "the row", async || {
+    let arrived = until(TIMEOUT, "the row", async || {
         let sql = format!("select count(*) from kept where step = '{step}'");
         Ok((replica.cell(&sql).await? == "1").then_some(()))
     });
@@ -104,7 +104,7 @@ async fn doomed<'a>(
     if entries(replica, "retired").await?.is_empty() {
         reinitialize(cluster, replica, leader).await;
     }
-    replica.stop(PATIENCE).await?;
+    replica.stop(TIMEOUT).await?;
     let file = replica.file().display().to_string();
     replica.start_with(&[file], &[("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())])?;
     serves(cluster, replica, leader).await?;
@@ -114,7 +114,7 @@ async fn doomed<'a>(
 
 /// Waits until the daemon was killed, and starts it again.
 async fn again(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
-    let code = replica.wait_end(PATIENCE).await?;
+    let code = replica.wait_end(TIMEOUT).await?;
     anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
     replica.start()?;
     serves(cluster, replica, leader).await
@@ -123,9 +123,9 @@ async fn again(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -
 /// Postgres may have streamed all the time, so wait for an answer of the daemon too.
 async fn serves(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
     let answers = async || Ok((replica.code("/health").await == 200).then_some(()));
-    until(PATIENCE, "an answer of the daemon", answers).await?;
-    cluster.wait_streaming(replica, leader, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await.map(drop)
+    until(TIMEOUT, "an answer of the daemon", answers).await?;
+    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 async fn dies_restoring(cluster: &Cluster, step: &str, restored: bool) -> anyhow::Result<()> {
@@ -156,7 +156,7 @@ async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Res
     }
     // If the deletion had begun, the entry must not be listed as complete, and must disappear.
     anyhow::ensure!(entries(replica, "retired").await?.is_empty(), "half of it is told as whole");
-    until(PATIENCE, "its end", async || Ok((!folder.exists()).then_some(()))).await
+    until(TIMEOUT, "its end", async || Ok((!folder.exists()).then_some(()))).await
 }
 
 /// An old directory is restored or deleted. If the daemon is killed at any step, the directory is
@@ -193,7 +193,7 @@ async fn a_directory_with_external_wal_is_restored_completely() {
         node.edit(&json!({"bootstrap": {"initdb": options}, "postgresql": {"basebackup": options}})).unwrap();
         node.start().unwrap();
     }
-    cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     for (step, restored) in [
         ("restore-journal", false),
         ("restore-aside", true),
@@ -211,11 +211,11 @@ async fn a_directory_with_external_wal_is_restored_completely() {
     // aside and the replica is cloned again.
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
-    replica.stop(PATIENCE).await.unwrap();
+    replica.stop(TIMEOUT).await.unwrap();
     #[allow(clippy::disallowed_methods, reason = "the fault: a new disk is empty")]
     std::fs::remove_dir_all(replica.data()).unwrap();
     replica.start().unwrap();
-    cluster.explain(cluster.wait_streaming(replica, leader, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(replica, leader, TIMEOUT).await).unwrap();
     assert_eq!(entries(replica, "outside").await.unwrap().len(), 1);
 }
 
@@ -229,7 +229,7 @@ async fn the_old_directory_stays_until_the_copy_is_verified() {
     let old = inode(&replica.data()).unwrap();
     replica.reinitialize(&json!({})).await.unwrap();
     let mut absent = 0;
-    let exchanged = until(PATIENCE, "the copy at its place", async || {
+    let exchanged = until(TIMEOUT, "the copy at its place", async || {
         for _ in 0..1000 {
             match inode(&replica.data()) {
                 Ok(there) if there != old => return Ok(Some(())),
@@ -241,8 +241,8 @@ async fn the_old_directory_stays_until_the_copy_is_verified() {
     });
     cluster.explain(exchanged.await).unwrap();
     assert_eq!(absent, 0, "the data directory was missing");
-    cluster.wait_streaming(replica, leader, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let (entries, unfinished) = quarantine(replica).unwrap();
     assert_eq!((entries.len(), unfinished), (1, 0));
     assert_eq!(inode(&entries[0].join("data")).unwrap(), old);

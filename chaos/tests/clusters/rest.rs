@@ -8,7 +8,7 @@ use chaos::cluster::http;
 use chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster =
     SharedCluster::new(|| Spec::tested(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
@@ -55,7 +55,7 @@ async fn health_checks_answer_with_the_codes_of_patroni() {
         // If the server is too busy to answer, its state is unknown for a moment. This applies
         // below too.
         let what = format!("{path} to be {on_leader} on the leader and {on_replica} on a replica");
-        let answered = until(PATIENCE, &what, async || {
+        let answered = until(TIMEOUT, &what, async || {
             let found = (leader.code(path).await, replicas[0].code(path).await);
             Ok((found == (on_leader, on_replica)).then_some(()))
         });
@@ -83,7 +83,7 @@ async fn probes_delay_nothing() {
             let patch = json!({"postgresql": {"parameters": {"maintenance_work_mem": size}}});
             cluster.patch_config(&patch).await.unwrap();
             let seen = answered.get();
-            let there = until(PATIENCE, "the new value", async || {
+            let there = until(TIMEOUT, "the new value", async || {
                 Ok((leader.cell("show maintenance_work_mem").await? == size).then_some(()))
             });
             cluster.explain(there.await).unwrap();
@@ -108,7 +108,7 @@ async fn head_and_options_are_health_checks_too() {
         for method in ["HEAD", "OPTIONS"] {
             let question = format!("{method} /primary HTTP/1.0\r\n\r\n");
             let what = format!("{code} for {method} on {}", node.name);
-            let answered = until(PATIENCE, &what, async || {
+            let answered = until(TIMEOUT, &what, async || {
                 let answer = http::raw(node.rest, question.as_bytes()).await?;
                 Ok((String::from_utf8_lossy(&answer).split(' ').nth(1) == Some(code)).then_some(()))
             });
@@ -122,7 +122,7 @@ async fn head_and_options_are_health_checks_too() {
 
 /// The status of a node whose server answers.
 async fn status(cluster: &Cluster, node: &ClusterNode) -> Value {
-    let told = until(PATIENCE, "the status of a running server", async || {
+    let told = until(TIMEOUT, "the status of a running server", async || {
         let status = node.get("/patroni").await?.json();
         Ok((status["state"] == "running" && status["server_version"].is_u64()).then_some(status))
     });
@@ -181,7 +181,7 @@ async fn the_cluster_lists_its_members() {
         let lag = member["lag"].as_u64();
         member["role"] == "leader" || member["state"] == "streaming" && lag.is_some_and(|lag| lag < 1 << 20)
     };
-    let document = until(PATIENCE, "positions near the leader's", async || {
+    let document = until(TIMEOUT, "positions near the leader's", async || {
         let document = replicas[0].get("/cluster").await?.json();
         Ok(document["members"].as_array().is_some_and(|members| members.iter().all(near)).then_some(document))
     });
@@ -211,7 +211,7 @@ async fn the_metrics_are_those_of_patroni() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     // If the server is too busy to answer, its state is unknown for a moment.
-    let known = until(PATIENCE, "the metrics of a running primary", async || {
+    let known = until(TIMEOUT, "the metrics of a running primary", async || {
         let text = leader.get("/metrics").await?.body;
         let runs = |line: &str| line.starts_with("patroni_postgres_running{") && line.ends_with(" 1");
         let leads = |line: &str| line.starts_with("patroni_primary{") && line.ends_with(" 1");
@@ -267,7 +267,7 @@ async fn haproxy_follows_the_leader() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let body = json!({"leader": leader.name, "candidate": replicas[1].name});
     cluster.switch_over(leader, &body).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     routed(&cluster).await;
 }
 
@@ -314,23 +314,23 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
     std::fs::write(&file, configuration).unwrap();
     let mut haproxy = std::process::Command::new(&cluster.tools.haproxy);
     let mut haproxy = haproxy.arg("-db").arg("-f").arg(&file).spawn().unwrap();
-    let session = until(PATIENCE, "HAProxy to find the primary", async || {
-        Ok(chaos::cluster::sql::SqlSession::open(front, PATIENCE).await.ok())
+    let session = until(TIMEOUT, "HAProxy to find the primary", async || {
+        Ok(chaos::cluster::sql::SqlSession::open(front, TIMEOUT).await.ok())
     });
     let session = session.await.unwrap();
-    let backend = session.rows("select pg_backend_pid()", PATIENCE).await.unwrap();
+    let backend = session.rows("select pg_backend_pid()", TIMEOUT).await.unwrap();
 
     let answer = leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap();
     assert_eq!(answer.status, 202, "{answer:?}");
-    leader.wait_end(PATIENCE).await.unwrap();
+    leader.wait_end(TIMEOUT).await.unwrap();
     leader.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
-    let same = session.rows("select pg_backend_pid()", PATIENCE).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let same = session.rows("select pg_backend_pid()", TIMEOUT).await;
     assert_eq!(same.unwrap(), backend, "{}", leader.log());
 
     // A check that was sent to no daemon at all is answered by the next one.
     leader.kill_coordinator();
-    let check = http::request(leader.rest, "GET", "/primary", None, PATIENCE);
+    let check = http::request(leader.rest, "GET", "/primary", None, TIMEOUT);
     let (answer, ()) = tokio::join!(check, async { leader.start().unwrap() });
     assert_eq!(answer.unwrap().status, 200, "{}", leader.log());
     haproxy.kill().unwrap();
@@ -348,15 +348,15 @@ async fn finds(cluster: &Cluster, write: SocketAddr, read: SocketAddr) {
     let ask = async |at| {
         let session = chaos::cluster::sql::SqlSession::open(at, Duration::from_secs(10)).await?;
         let rows =
-            session.rows("select pg_is_in_recovery(), current_setting('data_directory')", PATIENCE).await?;
+            session.rows("select pg_is_in_recovery(), current_setting('data_directory')", TIMEOUT).await?;
         anyhow::Ok(rows.concat())
     };
     let data = leader.data().display().to_string();
-    let writes = until(PATIENCE, "HAProxy to find the primary", async || {
+    let writes = until(TIMEOUT, "HAProxy to find the primary", async || {
         Ok((ask(write).await? == ["f", data.as_str()]).then_some(()))
     });
     cluster.explain(writes.await).unwrap();
-    let reads = until(PATIENCE, "HAProxy to find the replicas", async || {
+    let reads = until(TIMEOUT, "HAProxy to find the replicas", async || {
         Ok((ask(read).await?[0] == "t").then_some(()))
     });
     cluster.explain(reads.await).unwrap();
@@ -372,17 +372,17 @@ async fn bad_bodies_are_refused() {
         for (method, path) in
             [("PATCH", "/config"), ("PUT", "/config"), ("POST", "/switchover"), ("POST", "/restart")]
         {
-            let answer = http::request(leader.rest, method, path, Some(body), PATIENCE).await.unwrap();
+            let answer = http::request(leader.rest, method, path, Some(body), TIMEOUT).await.unwrap();
             assert!((400..500).contains(&answer.status), "{method} {path} {body:?}: {}", answer.status);
         }
     }
     if HaProgram::tested() == HaProgram::Matriarch {
         let huge = format!("{{\"postgresql\": \"{}\"}}", "x".repeat(8 << 20));
-        let answer = http::request(leader.rest, "PATCH", "/config", Some(&huge), PATIENCE).await.unwrap();
+        let answer = http::request(leader.rest, "PATCH", "/config", Some(&huge), TIMEOUT).await.unwrap();
         assert_eq!(answer.status, 413);
     }
     assert_eq!(leader.get("/config").await.unwrap().json(), before);
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// Additional features of matriarch: `/members` and `/api/role` for monitoring tools and scripts,
@@ -407,21 +407,21 @@ async fn endpoints_that_patroni_lacks_answer() {
     assert_eq!(of("leader"), [json!(leader.postgres.ip().to_string())]);
     assert_eq!(of("replica").len(), 2);
     for (node, role) in [(leader, "primary"), (replicas[0], "replica")] {
-        let told = until(PATIENCE, role, async || {
+        let told = until(TIMEOUT, role, async || {
             let answer = node.get("/api/role").await?.json();
             Ok((answer["role"] == role).then_some(answer))
         });
         let answer = cluster.explain(told.await).unwrap();
         assert!(answer["hostname"].is_string() && answer["timestamp"].is_number(), "{answer}");
     }
-    let why = until(PATIENCE, "the reason of a leader", async || {
+    let why = until(TIMEOUT, "the reason of a leader", async || {
         Ok(leader.get("/why").await?.body.contains("I am the leader with the lock").then_some(()))
     });
     cluster.explain(why.await).unwrap();
     let described = leader.get("/openapi.json").await.unwrap().json();
     assert!(described["openapi"].is_string() && described["paths"]["/primary"].is_object());
     let two = "GET /primary HTTP/1.1\r\nHost: x\r\n\r\nGET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-    let both = until(PATIENCE, "two answers over one connection", async || {
+    let both = until(TIMEOUT, "two answers over one connection", async || {
         let answers = String::from_utf8(http::raw(leader.rest, two.as_bytes()).await?)?;
         Ok((answers.matches("HTTP/1.1 200").count() == 2).then_some(()))
     });

@@ -9,7 +9,7 @@ use chaos::{Cluster, Spec, until};
 use config::Secret;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log says when REST is open, also after a reload of the file.
 #[tokio::test]
@@ -18,7 +18,7 @@ async fn the_log_says_whether_rest_is_open() {
     let cluster = Cluster::healthy(Spec::matriarch(1).local(&open)).await.unwrap();
     let node = &cluster.nodes[0];
     let said = async |text: &str| {
-        let found = until(PATIENCE, text, async || Ok(node.log().contains(text).then_some(()))).await;
+        let found = until(TIMEOUT, text, async || Ok(node.log().contains(text).then_some(()))).await;
         cluster.explain(found).unwrap();
     };
     said("every client that reaches the REST port may change this cluster").await;
@@ -48,7 +48,7 @@ async fn other_hosts_change_nothing_where_no_login_is_configured() {
     }
 
     let file = format!("{}.secret", leader.data().display());
-    let secret = until(PATIENCE, "the secret of the members", async || {
+    let secret = until(TIMEOUT, "the secret of the members", async || {
         Ok(std::fs::read_to_string(&file).ok().filter(|secret| secret.len() == 64))
     });
     let secret = cluster.explain(secret.await).unwrap();
@@ -59,20 +59,20 @@ async fn other_hosts_change_nothing_where_no_login_is_configured() {
     let next = replicas[0].name.as_str();
     let done = cluster.matriarchctl(&["switchover", "demo", "--candidate", next, "--force"]).await.unwrap();
     assert_eq!(done.code, Some(0), "{}{}", done.out, done.err);
-    cluster.wait_log(leader, "with the secret of the members: answered 200", PATIENCE).await.unwrap();
+    cluster.wait_log(leader, "with the secret of the members: answered 200", TIMEOUT).await.unwrap();
 
     // A host that is given away still has the file.
     let done = cluster.matriarchctl(&["store", "new-secret"]).await.unwrap();
     assert_eq!(done.code, Some(0), "{}{}", done.out, done.err);
-    let changed = until(PATIENCE, "the new secret of the members", async || {
+    let changed = until(TIMEOUT, "the new secret of the members", async || {
         Ok(std::fs::read_to_string(&file).ok().filter(|new| new.len() == 64 && *new != secret))
     });
     let new = cluster.explain(changed.await).unwrap();
     let url = format!("http://{}/reload", leader.rest);
     let client = RestClient::new(&ClientSettings::default()).unwrap();
     for (shown, is_refused) in [(&secret, true), (&new, false)] {
-        client.show_secret(&Secret::new(shown.clone()));
-        let answer = client.ask("POST", &url, Some(&json!({})), PATIENCE).await.unwrap();
+        client.set_secret(&Secret::new(shown.clone()));
+        let answer = client.ask("POST", &url, Some(&json!({})), TIMEOUT).await.unwrap();
         assert_eq!(answer.code == 403, is_refused, "{}", answer.text());
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::failover::{admit, bar};
 use crate::fake_programs::{dismiss, stand_in};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Copies are slow, so that the tests can send requests while one runs.
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
@@ -53,7 +53,7 @@ async fn a_restart_that_takes_longer_than_its_timeout_says_so() {
         next_start(node, "sleep 2");
         let late = answer(node, "POST", "/restart", json!({"timeout": 1})).await;
         assert_eq!(late, said(503, "postgres is still starting"), "{}", node.name);
-        let restarted = until(PATIENCE, "the started server", async || {
+        let restarted = until(TIMEOUT, "the started server", async || {
             let running = node.get("/patroni").await?.json()["state"] == "running";
             Ok((running && started(node).await? != before).then_some(()))
         });
@@ -63,7 +63,7 @@ async fn a_restart_that_takes_longer_than_its_timeout_says_so() {
         assert_eq!(in_time, said(200, "restarted successfully"), "{}", node.name);
         dismiss(node).await.unwrap();
     }
-    let still = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let still = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(still.name, leader.name);
 }
 
@@ -85,7 +85,7 @@ async fn a_restart_is_answered_when_the_server_answers_or_has_died() {
     let waited = Moment::now().since(asked);
     assert!(waited > Duration::from_secs(15), "{waited:?}");
     assert_ne!(started(node).await.unwrap(), before);
-    let dropped = until(PATIENCE, "the end of the schedule", async || {
+    let dropped = until(TIMEOUT, "the end of the schedule", async || {
         Ok(node.log().contains("the scheduled restart is dropped").then_some(()))
     });
     cluster.explain(dropped.await).unwrap();
@@ -94,7 +94,7 @@ async fn a_restart_is_answered_when_the_server_answers_or_has_died() {
     next_start(node, "sleep 6; exit 1");
     assert_eq!(answer(node, "POST", "/restart", json!({})).await, said(503, "restart failed"));
     dismiss(node).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A replica is reinitialized, but the leader refuses. Only one copy runs at a time (P100), unless
@@ -108,7 +108,7 @@ async fn a_replica_is_cloned_anew_and_the_leader_is_not() {
     assert_eq!(refused, said(503, "I am the leader, can not reinitialize"));
     let before = started(node).await.unwrap();
     node.reinitialize(&json!({})).await.unwrap();
-    let busy = until(PATIENCE, "a refusal while it runs", async || {
+    let busy = until(TIMEOUT, "a refusal while it runs", async || {
         let (code, text) = answer(node, "POST", "/reinitialize", json!({})).await;
         Ok((code == 503).then_some(text))
     });
@@ -118,9 +118,9 @@ async fn a_replica_is_cloned_anew_and_the_leader_is_not() {
     assert!(code == 503 && text.ends_with(" already in progress"), "{code} {text}");
     let forced = answer(node, "POST", "/reinitialize", json!({"force": true, "from_leader": true})).await;
     assert_eq!(forced, said(200, "reinitialize started"));
-    cluster.wait_streaming(node, leader, PATIENCE).await.unwrap();
+    cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
     assert_ne!(started(node).await.unwrap(), before);
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// If the data directory contains a foreign file, the request is refused before Postgres is stopped
@@ -141,8 +141,8 @@ async fn reinit_of_a_protected_directory_is_refused_at_once() {
     node.reinitialize(&json!({})).await.unwrap();
     // The old server streams until the copy replaces it, so wait for the log message.
     let done = "a new copy has taken the place of the data directory";
-    cluster.wait_log(node, done, PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_log(node, done, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Without a leader a reinitialization is refused (P100).
@@ -153,7 +153,7 @@ async fn without_a_leader_nothing_is_cloned() {
     let node = replicas[0];
     bar(&cluster, &replicas).await.unwrap();
     leader.kill();
-    let vacant = until(PATIENCE, "the end of the lease", async || {
+    let vacant = until(TIMEOUT, "the end of the lease", async || {
         Ok((!node.get("/cluster").await?.body.contains(r#""role": "leader""#)).then_some(()))
     });
     cluster.explain(vacant.await).unwrap();
@@ -161,5 +161,5 @@ async fn without_a_leader_nothing_is_cloned() {
     assert_eq!(refused, said(503, "Cluster has no leader, can not reinitialize"));
     leader.start().unwrap();
     admit(&cluster, &replicas).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

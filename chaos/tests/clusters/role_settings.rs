@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::THREE;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parameters and access rules for a role change with the role, without a restart (P140).
 #[tokio::test]
@@ -16,7 +16,7 @@ async fn role_settings_change_with_the_role() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let connections = leader.cell("show max_connections").await.unwrap();
     let in_role = async |node: &ClusterNode, statements: &str, rules: &str| {
-        let applied = until(PATIENCE, "the settings of its role", async || {
+        let applied = until(TIMEOUT, "the settings of its role", async || {
             let shown = node.cell("show log_min_duration_statement").await?;
             let found =
                 node.cell("select count(*) from pg_hba_file_rules where database = '{nobody}'").await?;
@@ -47,7 +47,7 @@ async fn role_settings_change_with_the_role() {
     assert_eq!(replicas[0].cell("select pg_postmaster_start_time()").await.unwrap(), started);
     let gone = json!({"parameters_primary": null, "parameters_replica": null, "pg_hba_replica": null});
     cluster.patch_config(&json!({"postgresql": gone})).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     for node in &cluster.nodes {
         in_role(node, "-1", "0").await;
     }

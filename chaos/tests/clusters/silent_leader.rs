@@ -9,7 +9,7 @@ use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A lease that is much longer than the failover.
 fn settings() -> Value {
@@ -19,7 +19,7 @@ fn settings() -> Value {
 /// Starts three nodes and waits until both standbys can confirm commits.
 async fn start(spec: Spec) -> anyhow::Result<Cluster> {
     let cluster = Cluster::healthy(spec.dcs(&settings())).await?;
-    let ready = until(PATIENCE, "both standbys in the record", async || {
+    let ready = until(TIMEOUT, "both standbys in the record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
         Ok(record.filter(|record| record.value.contains("\"quorum\":1")))
     });
@@ -33,8 +33,8 @@ async fn loses_its_leader(spec: Spec) {
     let leader = cluster.roles().await.unwrap().0;
     let killed = Moment::now();
     leader.kill();
-    let next = cluster.explain(cluster.wait_leader(&[&leader.name], PATIENCE).await).unwrap();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     let outage = Moment::now().since(killed);
     println!(
         "writes were back {outage:?} after the host of the leader died; longest gap {:?}",
@@ -42,7 +42,7 @@ async fn loses_its_leader(spec: Spec) {
     );
     assert!(outage < cluster.ttl() / 2, "the lease decided: {outage:?}\n{}", cluster.report());
     leader.start().unwrap();
-    cluster.explain(cluster.wait_streaming(leader, next, PATIENCE).await).unwrap();
+    cluster.explain(cluster.wait_streaming(leader, next, TIMEOUT).await).unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
 }
 
@@ -69,7 +69,7 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     chaos::cluster::process::signal(postmaster, Signal::CONT);
     leader.signal(Signal::CONT);
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     let after = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_eq!((after.value, after.created), (before.value, before.created), "{}", cluster.report());
     for standby in standbys {
@@ -88,8 +88,8 @@ async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
     leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
     leader.sql("select pg_reload_conf()").await.unwrap();
     let changed = Moment::now();
-    cluster.wait_log(leader, "synchronous_standby_names was changed by hand", PATIENCE).await.unwrap();
-    let stopped = until(PATIENCE, "the end of the primary", async || {
+    cluster.wait_log(leader, "synchronous_standby_names was changed by hand", TIMEOUT).await.unwrap();
+    let stopped = until(TIMEOUT, "the end of the primary", async || {
         Ok(leader
             .cell("select pg_is_in_recovery()")
             .await

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chaos::{Cluster, Spec, until};
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `post_bootstrap` runs once. It gets the connection string as its last argument and the password
 /// in PGPASSFILE (P192). It may create roles itself, as scripts for Patroni do. With
@@ -32,7 +32,7 @@ async fn the_operators_command_runs_once_and_the_socket_is_used() {
     }))
     .unwrap();
     node.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let told = std::fs::read_to_string(&out).unwrap();
     let (arguments, passwords) = told.split_once('\n').unwrap();
@@ -44,16 +44,16 @@ async fn the_operators_command_runs_once_and_the_socket_is_used() {
     );
     assert!(passwords.contains(&format!(":postgres:{}", chaos::cluster::spec::SUPERUSER_PASSWORD)), "{told}");
 
-    let by_socket = until(PATIENCE, "a session through the socket", async || {
+    let by_socket = until(TIMEOUT, "a session through the socket", async || {
         let sql = "select count(*) from pg_stat_activity where client_addr is null and backend_type = 'client backend' \
                    and application_name <> ''";
         Ok((node.cell(sql).await? != "0").then_some(()))
     });
     cluster.explain(by_socket.await).unwrap();
 
-    node.stop(PATIENCE).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
     node.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(std::fs::read_to_string(&out).unwrap(), told, "it ran a second time");
 }
 
@@ -83,18 +83,18 @@ async fn a_scheduled_restart_waits_for_its_time() {
     let late = at(3600).await.unwrap();
     assert_eq!(ask("POST", late.clone()).await, (202, "Restart scheduled".to_owned()));
     assert_eq!(ask("POST", late).await, (409, "Another restart is already scheduled".to_owned()));
-    let shown = until(PATIENCE, "the schedule in the record", async || Ok(published().await?.then_some(())));
+    let shown = until(TIMEOUT, "the schedule in the record", async || Ok(published().await?.then_some(())));
     cluster.explain(shown.await).unwrap();
     assert_eq!(ask("DELETE", json!({})).await, (200, "scheduled restart deleted".to_owned()));
     assert_eq!(ask("DELETE", json!({})).await, (404, "no restarts are scheduled".to_owned()));
-    let gone = until(PATIENCE, "the end of the schedule", async || Ok((!published().await?).then_some(())));
+    let gone = until(TIMEOUT, "the end of the schedule", async || Ok((!published().await?).then_some(())));
     cluster.explain(gone.await).unwrap();
     assert_eq!(started().await.unwrap(), before);
 
     let soon = at(4).await.unwrap();
     assert_eq!(ask("POST", soon).await.0, 202);
-    let restarted = until(PATIENCE, "the restart", async || Ok((started().await? != before).then_some(())));
+    let restarted = until(TIMEOUT, "the restart", async || Ok((started().await? != before).then_some(())));
     cluster.explain(restarted.await).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(ask("DELETE", json!({})).await.0, 404);
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::THREE;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A replica has an inactive slot for every other member, and moves it forward with the leader's
 /// slot (P258).
@@ -20,7 +20,7 @@ async fn replicas_keep_slots_for_the_others_and_move_them_forward() {
     leader.sql("insert into moved select repeat('x', 100) from generate_series(1, 20000)").await.unwrap();
     let reached = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
     for replica in replicas {
-        let moved = until(PATIENCE, "both slots past what was written", async || {
+        let moved = until(TIMEOUT, "both slots past what was written", async || {
             let sql = format!(
                 "select slot_name from pg_replication_slots where not active and restart_lsn >= '{reached}' order by 1"
             );
@@ -48,14 +48,14 @@ async fn a_follower_of_a_replica_that_never_leads_streams_and_holds_no_wal_back(
         assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     }
     let slot = format!("from pg_replication_slots where slot_name = '{}'", follower.name);
-    let streams = until(PATIENCE, "the follower to stream from the replica through its slot", async || {
+    let streams = until(TIMEOUT, "the follower to stream from the replica through its slot", async || {
         Ok((upstream.sql(&format!("select active {slot}")).await?.concat() == ["t"]).then_some(()))
     });
     cluster.explain(streams.await).unwrap();
     leader.sql("create table moved (t text)").await.unwrap();
     leader.sql("insert into moved select repeat('x', 100) from generate_series(1, 20000)").await.unwrap();
     let reached = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
-    let moved = until(PATIENCE, "the leader's unused slot past what was written", async || {
+    let moved = until(TIMEOUT, "the leader's unused slot past what was written", async || {
         let sql = format!("select not active and restart_lsn >= '{reached}' {slot}");
         Ok((leader.sql(&sql).await?.concat() == ["t"]).then_some(()))
     });
@@ -64,7 +64,7 @@ async fn a_follower_of_a_replica_that_never_leads_streams_and_holds_no_wal_back(
 
 /// Waits until a query returns `wanted` on this node.
 async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
-    cluster.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
+    cluster.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();
 }
 
 /// Permanent slots exist on every node, except those for a standby cluster (P262). After a failover
@@ -102,7 +102,7 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     for replica in &replicas {
         says(&cluster, replica, &moved, "t").await;
     }
-    let complete = until(PATIENCE, "all slots in the status", async || {
+    let complete = until(TIMEOUT, "all slots in the status", async || {
         let status =
             cluster.store.get(&cluster.key("status")).await?.map(|key| key.value).unwrap_or_default();
         let status: Value = serde_json::from_str(&status)?;
@@ -118,7 +118,7 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
         says(&cluster, replica, &format!("select pg_last_wal_replay_lsn() >= '{written}'"), "t").await;
     }
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.sql(take).await.unwrap().concat(), ["table public.told: INSERT: id[integer]:2"]);
 }
 
@@ -135,7 +135,7 @@ async fn a_slot_that_cannot_be_created_is_told() {
     }}});
     let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 1).dcs(&dcs)).await.unwrap();
     let told = async || anyhow::Ok(cluster.nodes[0].get("/why").await?.json()["retrying"].to_string());
-    let named = until(2 * PATIENCE, "both slots with their causes", async || {
+    let named = until(2 * TIMEOUT, "both slots with their causes", async || {
         let told = told().await?;
         let both = told.contains("create the replication slot p5")
             && told.contains("all replication slots are in use")
@@ -163,7 +163,7 @@ async fn slots_without_an_owner_are_dropped_in_time() {
         says(&cluster, node, &of("nobodys"), "0").await;
     }
     gone.kill();
-    let kept = until(PATIENCE, "the member's record to be gone", async || {
+    let kept = until(TIMEOUT, "the member's record to be gone", async || {
         let members = cluster.store.keys(&cluster.key("members/")).await?;
         Ok((members.len() == 2).then_some(()))
     });
@@ -176,7 +176,7 @@ async fn slots_without_an_owner_are_dropped_in_time() {
     }
     cluster.patch_config(&json!({"pause": true, "member_slots_ttl": 0})).await.unwrap();
     let old = format!("select slot_name from pg_replication_slots where slot_name = '{}'", leader.name);
-    let told = until(PATIENCE, "the pause to be known", async || {
+    let told = until(TIMEOUT, "the pause to be known", async || {
         Ok((stays.get("/patroni").await?.json()["pause"] == true).then_some(()))
     });
     cluster.explain(told.await).unwrap();
@@ -233,7 +233,7 @@ async fn slots_that_are_of_no_use_are_made_anew() {
     // The node must not recreate the slot by itself, because this would hide the gap from its
     // consumer.
     let lost = "replication slot backup: Postgres has invalidated the slot";
-    cluster.wait_log(leader, lost, PATIENCE).await.unwrap();
+    cluster.wait_log(leader, lost, TIMEOUT).await.unwrap();
     assert_eq!(leader.cell(status).await.unwrap(), "lost");
     leader.sql("select pg_drop_replication_slot('backup')").await.unwrap();
     let anew = format!(
@@ -250,7 +250,7 @@ async fn slots_that_are_of_no_use_are_made_anew() {
     )
     .await;
     cluster.switch_over(leader, &body).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     says(&cluster, leader, "select count(*) from pg_replication_slots where xmin is not null", "0").await;
     says(
         &cluster,

@@ -7,7 +7,7 @@ use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
     let answer = from.send("POST", "/switchover", &json!({"leader": from.name, "candidate": to.name})).await;
@@ -16,7 +16,7 @@ async fn switch(from: &ClusterNode, to: &ClusterNode) -> (u16, String) {
 }
 
 async fn wait_primary(cluster: &Cluster, node: &ClusterNode) {
-    let primary = until(PATIENCE, "a primary for clients", async || {
+    let primary = until(TIMEOUT, "a primary for clients", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });
     cluster.explain(primary.await).unwrap();
@@ -49,7 +49,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     assert!(code == 503 && text.contains("no licence here"), "{code} {text}\n{}", cluster.report());
     // The old primary is not tested: the same command fails there too.
     wait_primary(&cluster, old).await;
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, old.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, old.name);
     assert!(health.try_join_next().is_none(), "clients came to the new primary");
     drop(health);
 
@@ -57,7 +57,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     let (code, text) = switch(old, new).await;
     assert_eq!(code, 200, "{text}\n{}", cluster.report());
     wait_primary(&cluster, new).await;
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     cluster
         .patch_config(&json!({"matriarch": {"smoke_test": {"command": null, "sql": "select false"}}}))
@@ -67,7 +67,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     assert!(code == 503 && text.contains("returned false"), "{code} {text}");
     wait_primary(&cluster, new).await;
     // A failover is not tested, because no other primary could go on.
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     new.kill();
     wait_primary(&cluster, old).await;
 }

@@ -12,7 +12,7 @@ use crate::quarantine::{
     diverge, entries, last, look_into, part, quarantine, reinitialize, two_people_lose_it, users,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster on this file system that requires a snapshot before each pg_rewind. Prints the reason
 /// and returns `None` if this machine does not support it.
@@ -45,7 +45,7 @@ async fn rewound(cluster: &Cluster, driver: &str) -> anyhow::Result<()> {
         two_people_lose_it(cluster, node, &copy).await?;
     }
     anyhow::ensure!(quarantine(node).read_dir()?.next().is_none(), "something is left in the quarantine");
-    cluster.wait_healthy(PATIENCE).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 #[tokio::test]
@@ -72,7 +72,7 @@ async fn without_a_driver_nothing_is_written_over() {
     let Some(cluster) = cluster(FileSystem::Ext4).await else { return };
     let whole = async {
         let (leader, next) = part(&cluster).await?;
-        let says = until(PATIENCE, "what is missing, in the log", async || {
+        let says = until(TIMEOUT, "what is missing, in the log", async || {
             Ok(leader.log().contains("no driver for snapshots serves here").then_some(()))
         });
         says.await?;
@@ -86,7 +86,7 @@ async fn without_a_driver_nothing_is_written_over() {
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
         leader.edit(&json!({"matriarch": {"snapshot_command": script}}))?;
         anyhow::ensure!(leader.send("POST", "/reload", &json!({})).await?.status < 300);
-        cluster.wait_streaming(leader, next, PATIENCE).await?;
+        cluster.wait_streaming(leader, next, TIMEOUT).await?;
         let copies = || -> anyhow::Result<usize> {
             let names = leader.dir.join("disk").read_dir()?.flatten().map(|entry| entry.file_name());
             Ok(names.filter(|name| name.to_string_lossy().starts_with("matriarch-")).count())
@@ -96,7 +96,7 @@ async fn without_a_driver_nothing_is_written_over() {
             two_people_lose_it(&cluster, leader, &entry).await?;
         }
         anyhow::ensure!(copies()? == 0, "the command's copy is still there");
-        cluster.wait_healthy(PATIENCE).await.map(drop)
+        cluster.wait_healthy(TIMEOUT).await.map(drop)
     };
     let ended = whole.await;
     cluster.explain(ended).unwrap();

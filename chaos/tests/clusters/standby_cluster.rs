@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 use crate::custom_methods::{backup_of, script};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The standby leader of a standby cluster, according to its health checks.
 async fn standby_leader<'a>(site: &'a Cluster, except: &str) -> &'a ClusterNode {
-    let found = until(PATIENCE, "a standby leader", async || {
+    let found = until(TIMEOUT, "a standby leader", async || {
         for node in site.nodes.iter().filter(|node| node.name != except) {
             let codes = [node.code("/standby-leader").await, node.code("/leader").await];
             if codes == [200, 200] && node.code("/primary").await == 503 {
@@ -26,7 +26,7 @@ async fn standby_leader<'a>(site: &'a Cluster, except: &str) -> &'a ClusterNode 
 
 /// Waits until a query returns `wanted` on this node.
 async fn says(site: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
-    site.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
+    site.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();
 }
 
 /// A standby cluster is created from a main cluster with several servers (P203, P272). Only its
@@ -56,7 +56,7 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
         .unwrap();
     let leader = standby_leader(&site, "").await;
     let follower = site.others(leader)[0];
-    site.wait_streaming(follower, leader, PATIENCE).await.unwrap();
+    site.wait_streaming(follower, leader, TIMEOUT).await.unwrap();
     assert_eq!(leader.cell("select id from kept").await.unwrap(), "1");
     let info = leader.cell("show primary_conninfo").await.unwrap();
     assert!(info.contains(&hosts.join(",")) && info.contains("target_session_attrs=read-write"), "{info}");
@@ -94,7 +94,7 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
         site.patch_config_on(leader, &patch).await.unwrap();
     };
     port(1).await;
-    let alone = until(PATIENCE, "a leader that lives from the archive", async || {
+    let alone = until(TIMEOUT, "a leader that lives from the archive", async || {
         Ok((leader.get("/patroni").await?.json()["replication_state"] == "in archive recovery").then_some(()))
     });
     site.explain(alone.await).unwrap();
@@ -115,7 +115,7 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
     says(&site, next, "select count(*) from kept", "3").await;
     assert_eq!(next.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     leader.start().unwrap();
-    site.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    site.wait_streaming(leader, next, TIMEOUT).await.unwrap();
 
     // The clusters change roles. The old primary stops and sends all WAL before the new one starts.
     let (host, port) = (next.postgres.ip().to_string(), next.postgres.port().to_string());
@@ -124,10 +124,10 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
     assert!(said.code == Some(0) && said.out.contains("cluster is successfully demoted"), "{said:?}");
     let demoted = standby_leader(&main, "").await;
     assert_eq!(demoted.name, primary.name, "the leader stays who it was");
-    main.wait_log(demoted, "archived the last checkpoint", PATIENCE).await.unwrap();
+    main.wait_log(demoted, "archived the last checkpoint", TIMEOUT).await.unwrap();
     let said = site.matriarchctl(&["promote-cluster", "site", "--force"]).await.unwrap();
     assert!(said.code == Some(0) && said.out.contains("cluster is successfully promoted"), "{said:?}");
-    let now = site.wait_leader(&[], PATIENCE).await.unwrap();
+    let now = site.wait_leader(&[], TIMEOUT).await.unwrap();
     assert_eq!(now.name, next.name);
     now.sql("insert into kept values (4)").await.unwrap();
     for node in &main.nodes {
@@ -173,9 +173,9 @@ async fn a_site_is_made_by_the_methods_of_its_settings() {
     }
     let leader = standby_leader(&site, "").await;
     let follower = site.others(leader)[0];
-    site.explain(site.wait_streaming(follower, leader, PATIENCE).await).unwrap();
+    site.explain(site.wait_streaming(follower, leader, TIMEOUT).await).unwrap();
     for (node, from) in [(leader, primary), (follower, leader)] {
-        site.wait_log(node, "replica has been created using copies", PATIENCE).await.unwrap();
+        site.wait_log(node, "replica has been created using copies", TIMEOUT).await.unwrap();
         let given = std::fs::read_to_string(said(node)).unwrap();
         let address = format!("host={} port={}", from.postgres.ip(), from.postgres.port());
         assert!(given.contains("--role=replica") && given.contains(&address), "{given}");

@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 
 use crate::approvals::{ALICE, BOB, call, users, waiting};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts a script of this folder with Playwright. Its first argument is the browser.
 pub async fn browser(script: &str, args: &[&str]) -> Child {
@@ -46,7 +46,7 @@ async fn proxy(cluster: &Cluster, node: &ClusterNode) -> String {
     // The reaper of the cluster ends it.
     drop(process::spawn(&Launch { program, args: &args, env: &[], dir, log: &log, user: &user }).unwrap());
     let answers =
-        until(PATIENCE, "the proxy", async || chaos::cluster::http::get(at, "/liveness").await.map(Some));
+        until(TIMEOUT, "the proxy", async || chaos::cluster::http::get(at, "/liveness").await.map(Some));
     answers.await.unwrap();
     format!("http://{at}/")
 }
@@ -57,9 +57,9 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
         "kill the leader" => first.kill(),
         "start the old leader" => {
             first.start().unwrap();
-            cluster.wait_healthy(PATIENCE).await.unwrap();
+            cluster.wait_healthy(TIMEOUT).await.unwrap();
         }
-        "wait until all are healthy" => drop(cluster.wait_healthy(PATIENCE).await.unwrap()),
+        "wait until all are healthy" => drop(cluster.wait_healthy(TIMEOUT).await.unwrap()),
         "request an approval" => drop(waiting(here, ALICE, "unprotect").await),
         "write HTML into the store" => {
             // Two members, because the page does not show the state of one whose address does not answer.
@@ -73,7 +73,7 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
             let password = api::identity::hash("another password").unwrap().to_string();
             here.edit(&json!({"matriarch": {"users": {"bob": {"password": password}}}})).unwrap();
             here.signal(Signal::HUP);
-            let refused = until(PATIENCE, "the new password", async || {
+            let refused = until(TIMEOUT, "the new password", async || {
                 Ok((call(here, BOB, "GET", "/login", &json!({})).await.0 == 401).then_some(()))
             });
             refused.await.unwrap();
@@ -102,6 +102,6 @@ async fn the_page_follows_a_failover_operates_and_tells_what_is_wrong() {
         errors.read_to_string(&mut text).await.unwrap();
         (person.wait().await.unwrap(), text)
     };
-    let (status, text) = tokio::time::timeout(PATIENCE * 4, played).await.unwrap();
+    let (status, text) = tokio::time::timeout(TIMEOUT * 4, played).await.unwrap();
     assert!(status.success(), "{text}");
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::failover::{admit, bar};
 use crate::ttl_change::change_ttl;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| {
     let patch = json!({"tags": {"datacenter": "dc1"}, "postgresql": {"proxy_address": "127.0.0.1:6432"}});
@@ -34,7 +34,7 @@ async fn wait_value(
     what: &str,
     is: impl Fn(&Value) -> bool,
 ) -> anyhow::Result<Value> {
-    let found = until(PATIENCE, what, async || Ok(Some(value(cluster, name).await?).filter(&is)));
+    let found = until(TIMEOUT, what, async || Ok(Some(value(cluster, name).await?).filter(&is)));
     cluster.explain(found.await)
 }
 
@@ -55,7 +55,7 @@ async fn switch_to(cluster: &Cluster, candidate: &str) -> anyhow::Result<()> {
     let (leader, _) = cluster.roles().await?;
     let body = json!({"leader": leader.name, "candidate": candidate});
     cluster.switch_over(leader, &body).await?;
-    cluster.wait_healthy(PATIENCE).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// A member key has exactly the fields and types of Patroni (P010), with `proxy_url` (P012), tags
@@ -187,7 +187,7 @@ async fn a_server_that_ceases_to_answer_is_unknown() {
     assert!(state.ends_with(" -1"), "{state}");
     chaos::cluster::process::signal(postmaster, Signal::CONT);
     wait_value(&cluster, &name, "the running server", |it| it["state"] == "running").await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A scheduled restart is dropped if Postgres restarts for another reason (P277).
@@ -207,7 +207,7 @@ async fn another_restart_drops_the_scheduled_one() {
         .await
         .unwrap();
     assert_eq!(replica.send("DELETE", "/restart", &json!({})).await.unwrap().status, 404);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A scheduled switchover whose time has passed is deleted and not executed (P225).
@@ -217,13 +217,13 @@ async fn a_switchover_of_an_hour_ago_is_taken_back() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let asked = json!({"leader": leader.name, "member": replicas[0].name, "scheduled_at": "2020-11-20T09:04:00+00:00"});
     cluster.store.put(&cluster.key("failover"), &asked.to_string()).await.unwrap();
-    let cleared = until(PATIENCE, "the end of the request", async || {
+    let cleared = until(TIMEOUT, "the end of the request", async || {
         let key = cluster.store.get(&cluster.key("failover")).await?;
         Ok(key.is_none_or(|key| !key.value.contains("scheduled_at")).then_some(()))
     });
     cluster.explain(cleared.await).unwrap();
-    cluster.wait_log(leader, "its time has passed", PATIENCE).await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    cluster.wait_log(leader, "its time has passed", TIMEOUT).await.unwrap();
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// The leader repairs damaged keys: `initialize` (P021), a deleted `config` (P023) and an invalid
@@ -235,7 +235,7 @@ async fn the_leader_repairs_damaged_records() {
     let id = text(&cluster, "initialize").await.unwrap();
     assert!(id.len() >= 10 && id.bytes().all(|byte| byte.is_ascii_digit()), "{id:?}");
     cluster.store.put(&cluster.key("initialize"), "x").await.unwrap();
-    let repaired = until(PATIENCE, "the identifier in initialize", async || {
+    let repaired = until(TIMEOUT, "the identifier in initialize", async || {
         Ok((text(&cluster, "initialize").await? == id).then_some(()))
     });
     cluster.explain(repaired.await).unwrap();
@@ -254,7 +254,7 @@ async fn the_leader_repairs_damaged_records() {
     old["role"] = json!("replica");
     cluster.store.put(&cluster.key(&member), &old.to_string()).await.unwrap();
     wait_value(&cluster, &member, "the leader's record", |it| it["role"] == "primary").await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// `status` contains the current WAL position and the position of each member's slot (P025). A
@@ -281,14 +281,14 @@ async fn the_status_follows_the_log_and_replicas_follow_the_status() {
     // Older leaders write only a number (P026). The replica must accept it and notice its lag
     // (P037).
     let ahead = status["optime"].as_u64().unwrap() + (1 << 30);
-    let noticed = until(PATIENCE, "a replica that knows it lags", async || {
+    let noticed = until(TIMEOUT, "a replica that knows it lags", async || {
         // The leader may overwrite the value at any time, so write it again.
         cluster.store.put(&cluster.key("status"), &ahead.to_string()).await?;
         Ok((replicas[0].code("/replica?lag=1MB").await == 503).then_some(()))
     });
     cluster.explain(noticed.await).unwrap();
     leader.sql("drop table filler").await.unwrap();
-    let caught_up = until(PATIENCE, "a replica that lags no more", async || {
+    let caught_up = until(TIMEOUT, "a replica that lags no more", async || {
         Ok((replicas[0].code("/replica?lag=1MB").await == 200).then_some(()))
     });
     cluster.explain(caught_up.await).unwrap();
@@ -359,12 +359,12 @@ async fn a_removed_leader_key_is_taken_again_at_once() {
     cluster.store.put(&cluster.key("foo"), "\u{1}not for you").await.unwrap();
     cluster.store.put(&cluster.key("members/"), "{").await.unwrap();
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    let back = until(PATIENCE, "the leader key", async || {
+    let back = until(TIMEOUT, "the leader key", async || {
         Ok(Some(text(&cluster, "leader").await?).filter(|name| !name.is_empty()))
     });
     let name = cluster.explain(back.await).unwrap();
     assert_eq!(name, leader.name);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(leader.timeline().await.unwrap(), timeline);
     admit(&cluster, &replicas).await.unwrap();
     cluster.store.delete(&cluster.key("foo")).await.unwrap();
@@ -379,7 +379,7 @@ async fn a_change_of_the_configuration_is_in_force_at_once() {
     for wanted in ["7MB", "8MB"] {
         let patch = json!({"postgresql": {"parameters": {"work_mem": wanted}}});
         cluster.patch_config_on(replicas[0], &patch).await.unwrap();
-        let everywhere = until(PATIENCE, "the new setting on every node", async || {
+        let everywhere = until(TIMEOUT, "the new setting on every node", async || {
             for node in &cluster.nodes {
                 if node.cell("show work_mem").await? != wanted {
                     return Ok(None);
@@ -411,19 +411,19 @@ async fn a_foreign_leader_key_is_left_alone() {
     let cluster = CLUSTER.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     cluster.store.put(&cluster.key("leader"), "somebody").await.unwrap();
-    let demoted = until(PATIENCE, "the end of writes on the old leader", async || {
+    let demoted = until(TIMEOUT, "the end of writes on the old leader", async || {
         let writes = leader.sql("select 1 where not pg_is_in_recovery()").await;
         Ok(writes.map_or(true, |rows| rows.is_empty()).then_some(()))
     });
     cluster.explain(demoted.await).unwrap();
-    leader.stop(PATIENCE).await.unwrap();
+    leader.stop(TIMEOUT).await.unwrap();
     assert_eq!(text(&cluster, "leader").await.unwrap(), "somebody");
     for replica in replicas {
         assert_eq!(replica.cell("select pg_is_in_recovery()").await.unwrap(), "t");
     }
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     leader.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Repeated slashes in the namespace are merged (P001). `initialize` is empty during the bootstrap
@@ -442,7 +442,7 @@ async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
     assert!(cluster.store.keys("/service/").await.unwrap().is_empty());
 
     cluster.store.put(&key("history"), r#"[[1,100,"no","2026-01-01T00:00:00+00:00","n9"]]"#).await.unwrap();
-    let reset = until(PATIENCE, "an empty history", async || {
+    let reset = until(TIMEOUT, "an empty history", async || {
         let history = cluster.store.get(&key("history")).await?;
         Ok(history.filter(|history| history.value == "[]"))
     });
@@ -456,12 +456,12 @@ async fn a_node_that_starts_before_its_store_waits_for_it() {
     cluster.store.freeze().unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     for node in &cluster.nodes {
-        let waits = until(PATIENCE, "a word about the store", async || {
+        let waits = until(TIMEOUT, "a word about the store", async || {
             Ok((node.log().contains("etcd") || node.log().contains("store: ")).then_some(()))
         });
         cluster.explain(waits.await).unwrap();
         assert!(node.pid().is_some() && !node.data().exists(), "{}", node.log());
     }
     cluster.store.thaw();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

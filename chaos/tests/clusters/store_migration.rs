@@ -10,7 +10,7 @@ use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts an etcd next to a cluster with the embedded store.
 async fn etcd_beside(cluster: &Cluster) -> EtcdCluster {
@@ -42,7 +42,7 @@ fn edit(cluster: &Cluster, section: impl Fn(&ClusterNode) -> Value) {
 }
 
 async fn restart(node: &ClusterNode) {
-    assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     node.start().unwrap();
 }
 
@@ -75,9 +75,9 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
     for node in std::iter::once(leader).chain(others.iter().copied()) {
         restart(node).await;
     }
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     ctl(&cluster, &["resume", "--wait"]).await;
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(postmasters(&cluster), before);
 
     // The daemons are the new store. Two of them run as witnesses until it has the records.
@@ -85,24 +85,24 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
     ctl(&cluster, &["pause", "--wait"]).await;
     ctl(&cluster, &["store", "dump", "--close", &file]).await;
     restart(others[0]).await;
-    assert_eq!(others[0].wait_end(PATIENCE).await.unwrap(), Some(1));
+    assert_eq!(others[0].wait_end(TIMEOUT).await.unwrap(), Some(1));
     let said = others[0].log();
     assert!(said.contains("this cluster has moved to another store"), "{said}");
     edit(&cluster, raft);
     for node in [leader, others[1]] {
-        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     }
     for node in &others {
         node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
     }
     ctl(&cluster, &["store", "load", &file, "--force"]).await;
     for node in &others {
-        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     }
     for node in std::iter::once(leader).chain(others.iter().copied()) {
         node.start().unwrap();
     }
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     ctl(&cluster, &["resume", "--wait"]).await;
     nothing_is_lost(&cluster, workload).await.unwrap();
     assert_eq!(postmasters(&cluster), before);
@@ -125,20 +125,20 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
     for node in &others {
         restart(node).await;
     }
-    let resumed = until(PATIENCE, "a member that resumes", async || {
+    let resumed = until(TIMEOUT, "a member that resumes", async || {
         Ok((cluster.matriarchctl(&["resume"]).await?.code == Some(0)).then_some(()))
     });
     cluster.explain(resumed.await).unwrap();
     // The other standby may see first that this one has more WAL.
     let why = format!("{} answers as a primary", leader.name);
     let waits =
-        until(PATIENCE, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+        until(TIMEOUT, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
     cluster.explain(waits.await).unwrap();
     // Between its two stores, the daemon of the primary does not answer.
-    assert_eq!(leader.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
     let why = format!("{} answered as a primary a moment ago", leader.name);
     let waits =
-        until(PATIENCE, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+        until(TIMEOUT, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
     cluster.explain(waits.await).unwrap();
     leader.start().unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
@@ -166,7 +166,7 @@ async fn records_are_not_restored_beside_running_daemons() {
     assert_eq!(done.code, Some(0), "{done:?}");
     assert!(done.err.contains("waiting until it has run out"), "{done:?}");
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Backs up and restores the cluster's keys, in etcd and in the embedded store. The restore is
@@ -186,7 +186,7 @@ async fn records_are_backed_up_and_restored() {
         assert_eq!(done.code, Some(1));
         assert!(done.err.contains("n1 holds the leader lease"), "{}", done.err);
 
-        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
         if embedded {
             // Run only the store of this node, not its Postgres.
             node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
@@ -194,15 +194,15 @@ async fn records_are_backed_up_and_restored() {
         let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
         assert_eq!(done.code, Some(0), "{}", done.err);
         if embedded {
-            assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+            assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
         }
         node.start().unwrap();
-        cluster.wait_leader(&[], PATIENCE).await.unwrap();
+        cluster.wait_leader(&[], TIMEOUT).await.unwrap();
         let config = node.get("/config").await.unwrap().json();
         assert_eq!(config["loop_wait"], 2, "{config}");
 
         // There was a leader after the first restore, so the backup is older than the store now.
-        assert_eq!(node.stop(PATIENCE).await.unwrap(), Some(0));
+        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
         if embedded {
             node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
         }

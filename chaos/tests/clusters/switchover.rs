@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::THREE;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A switchover returns Patroni's text (P086) after it is decided (P113), without data loss or
 /// pg_rewind (P217). The third node follows without a restart (P238). `history` has a new row
@@ -22,28 +22,28 @@ async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_no_other_member(
     let [candidate, third] = replicas[..] else { panic!("three nodes have two replicas") };
     leader.sql("drop table if exists writes").await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(2)).await.unwrap();
-    workload.wait_acks_after(Moment::now(), PATIENCE).await.unwrap();
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
     let untouched = third.postmaster().unwrap();
 
     let body = json!({"leader": leader.name, "candidate": candidate.name});
     let answer = leader.send("POST", "/switchover", &body).await.unwrap();
     assert_eq!(answer.body, format!("Successfully switched over to \"{}\"", candidate.name));
     assert_eq!(answer.status, 200);
-    let now = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let now = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(now.name, candidate.name);
-    workload.wait_acks_after(Moment::now(), PATIENCE).await.unwrap();
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
     let verdict = workload.verdict(now.postgres).await.unwrap();
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
     assert_eq!(third.postmaster(), Some(untouched), "the third node was restarted");
     assert!(!leader.log().contains("pg_rewind: "), "a switchover needs no rewind");
 
-    let cleared = until(PATIENCE, "an empty request", async || {
+    let cleared = until(TIMEOUT, "an empty request", async || {
         let failover = cluster.store.get(&cluster.key("failover")).await?;
         Ok(failover.filter(|failover| failover.value == "{}").map(drop))
     });
     cluster.explain(cleared.await).unwrap();
     let timeline = now.timeline().await.unwrap();
-    let row = until(PATIENCE, "the new timeline in /history", async || {
+    let row = until(TIMEOUT, "the new timeline in /history", async || {
         let rows = now.get("/history").await?.json();
         Ok(rows.as_array().and_then(|rows| rows.last().cloned()).filter(|row| row[0] == timeline - 1))
     });
@@ -104,7 +104,7 @@ async fn wrong_arguments_are_refused_and_change_nothing() {
         let answer = leader.send("POST", path, &body).await.unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (status, text), "{path} {body}");
     }
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, name);
 }
 
 /// A scheduled switchover is accepted and executed (P089), and shown by `/cluster` (P076). DELETE
@@ -120,14 +120,14 @@ async fn a_switchover_can_be_scheduled_taken_back_and_happens_in_time() {
     let body = json!({"leader": leader.name, "candidate": replicas[0].name, "scheduled_at": late});
     let answer = leader.send("POST", "/switchover", &body).await.unwrap();
     assert_eq!((answer.status, answer.body.as_str()), (202, "Switchover scheduled"));
-    let shown = until(PATIENCE, "the schedule in /cluster", async || {
+    let shown = until(TIMEOUT, "the schedule in /cluster", async || {
         let shown = leader.get("/cluster").await?.json()["scheduled_switchover"].clone();
         Ok((!shown.is_null()).then_some(shown))
     });
     let shown = cluster.explain(shown.await).unwrap();
     assert_eq!(shown, json!({"at": late, "from": leader.name, "to": replicas[0].name}));
     assert_eq!(leader.send("DELETE", "/switchover", &json!({})).await.unwrap().status, 200);
-    let gone = until(PATIENCE, "404 for a second DELETE", async || {
+    let gone = until(TIMEOUT, "404 for a second DELETE", async || {
         Ok((leader.send("DELETE", "/switchover", &json!({})).await?.status == 404).then_some(()))
     });
     cluster.explain(gone.await).unwrap();
@@ -135,8 +135,8 @@ async fn a_switchover_can_be_scheduled_taken_back_and_happens_in_time() {
     let soon = at(8).await.unwrap();
     let body = json!({"leader": leader.name, "candidate": replicas[0].name, "scheduled_at": soon});
     assert_eq!(leader.send("POST", "/switchover", &body).await.unwrap().status, 202);
-    cluster.wait_leader(&[&leader.name, &replicas[1].name], PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name, &replicas[1].name], TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A failover request that names the leader is a switchover (P093). The old format
@@ -148,13 +148,13 @@ async fn a_failover_with_a_leader_and_the_colon_form_switch_over() {
     let body = json!({"leader": leader.name, "candidate": replicas[0].name});
     let answer = leader.send("POST", "/failover", &body).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.body);
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let (leader, replicas) = cluster.roles().await.unwrap();
     let wish = format!("{}:{}", leader.name, replicas[0].name);
     cluster.store.put(&cluster.key("failover"), &wish).await.unwrap();
-    cluster.wait_leader(&[&leader.name, &replicas[1].name], PATIENCE).await.unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name, &replicas[1].name], TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A standby that does not answer must not delay a switchover or a restart. By default Postgres
@@ -176,7 +176,7 @@ async fn a_standby_that_does_not_answer_holds_up_no_stop() {
     process::signal(receiver, Signal::CONT);
     assert_eq!(answer.status, 200, "{} {}", answer.body, cluster.report());
     assert!(Moment::now().since(began) < Duration::from_secs(50), "{}", cluster.report());
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, candidate.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
 
     let (receiver, began) = frozen().await;
     let answer = candidate.send("POST", "/restart", &json!({})).await.unwrap();
@@ -189,7 +189,7 @@ async fn a_standby_that_does_not_answer_holds_up_no_stop() {
     let body = json!({"leader": candidate.name, "candidate": leader.name});
     let answer = candidate.send("POST", "/switchover", &body).await.unwrap();
     assert_eq!(answer.status, 200, "{} {}", answer.body, cluster.report());
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// Before a switchover the leader runs a checkpoint, which can take minutes. Until it stops, it
@@ -204,7 +204,7 @@ async fn the_checkpoint_before_a_switchover_costs_no_writes() {
     process::signal(checkpointer, Signal::STOP);
     let body = json!({"leader": leader.name, "candidate": replicas[0].name});
     let watched = async {
-        let waits = until(PATIENCE, "the checkpoint", async || {
+        let waits = until(TIMEOUT, "the checkpoint", async || {
             let sql = "select count(*) from pg_stat_activity where query = 'CHECKPOINT' and state = 'active'";
             Ok((leader.cell(sql).await? != "0").then_some(()))
         });
@@ -212,19 +212,19 @@ async fn the_checkpoint_before_a_switchover_costs_no_writes() {
         let began = Moment::now();
         let patch = json!({"postgresql": {"parameters": {"work_mem": "5MB"}}});
         cluster.patch_config(&patch).await.unwrap();
-        let set = cluster.wait_answer(leader, "show work_mem", "5MB", PATIENCE).await;
+        let set = cluster.wait_answer(leader, "show work_mem", "5MB", TIMEOUT).await;
         let past = async || Ok((Moment::now().since(began) > Duration::from_secs(4)).then_some(()));
-        until(PATIENCE, "four seconds", past).await.unwrap();
+        until(TIMEOUT, "four seconds", past).await.unwrap();
         let serves =
-            until(PATIENCE, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
+            until(TIMEOUT, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
         let serves = serves.await;
-        let writes = workload.wait_acks_after(Moment::now(), PATIENCE).await;
+        let writes = workload.wait_acks_after(Moment::now(), TIMEOUT).await;
         process::signal(checkpointer, Signal::CONT);
         cluster.explain(set.and(serves).and(writes)).unwrap();
     };
     // On a slow machine the request may time out before the checkpoint has ended.
     let (answer, ()) = tokio::join!(leader.send("POST", "/switchover", &body), watched);
     println!("{}", answer.unwrap().body);
-    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, replicas[0].name);
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, replicas[0].name);
 }

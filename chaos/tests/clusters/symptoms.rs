@@ -20,7 +20,7 @@ use crate::backup_drills::change_settings;
 use crate::status_page::browser;
 
 const PAGE: &str = include_str!("../../../docs/src/operate/symptoms.md");
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const LIST: &str = "matriarchctl list";
 const RESUME: &str = "matriarchctl resume --wait";
 
@@ -52,7 +52,7 @@ impl<'a> OnCall<'a> {
     /// Turns to a part of the page. Returns the leader and the replicas, when all are healthy.
     async fn reads(&mut self, title: &'static str) -> (&'a ClusterNode, &'a ClusterNode, &'a ClusterNode) {
         self.part = title;
-        let leader = self.cluster.wait_healthy(PATIENCE).await.unwrap();
+        let leader = self.cluster.wait_healthy(TIMEOUT).await.unwrap();
         println!("{title}");
         let replicas = self.cluster.others(leader);
         (leader, replicas[0], replicas[1])
@@ -83,13 +83,13 @@ impl<'a> OnCall<'a> {
             line.replace("DATA_DIR", &node.data().to_string_lossy()).replace("2026-12-24 17:45", &time);
         let path = format!("{0}/bin:{1}:/usr/bin:/bin", dir.display(), self.cluster.tools.postgres.display());
         let what = format!("{wanted:?} from {line}");
-        let printed = until(PATIENCE, &what, async || {
+        let printed = until(TIMEOUT, &what, async || {
             let mut shell = Command::new("sh");
             // The tests have no user postgres to become, so they log in as this user of the database.
             shell.args(["-c", line.trim_start_matches("sudo -u postgres ")]).env("PGUSER", "postgres");
             shell.env("PATH", &path).env("PGHOST", &node.dir).env("TZ", "UTC").env("COLUMNS", "250");
             shell.env("MATRIARCHCTL_CONFIG_FILE", node.file());
-            let ended = end_after(shell, PATIENCE, async { Ok(answers.to_owned()) }).await?;
+            let ended = end_after(shell, TIMEOUT, async { Ok(answers.to_owned()) }).await?;
             let text = ended.out + &ended.err;
             anyhow::ensure!(
                 ended.code == Some(wanted.starts_with("Error").into()) && text.contains(wanted),
@@ -106,7 +106,7 @@ impl<'a> OnCall<'a> {
 
     /// Waits until a member other than `old` takes a write, and returns it.
     async fn writes_again(&self, old: &ClusterNode) -> &'a ClusterNode {
-        let leader = self.cluster.wait_leader(&[&old.name], PATIENCE).await.unwrap();
+        let leader = self.cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
         leader.sql("insert into orders values (0)").await.unwrap();
         leader
     }
@@ -132,17 +132,17 @@ async fn no_writes_then_why(person: &mut OnCall<'_>) {
     assert!(!person.runs(replica, LIST, "Leader").await.contains(&format!("| {} ", old.name)));
     person.plays("systemctl start matriarch");
     old.start().unwrap();
-    person.cluster.wait_healthy(PATIENCE).await.unwrap();
+    person.cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.sql("select pg_wal_replay_pause()").await.unwrap();
     leader.sql("insert into orders values (-1)").await.unwrap();
     person.sees(replica, &format!("The replay of WAL on {} is paused", old.name)).await;
     person.runs(old, "sudo -u postgres psql -c \"select pg_wal_replay_resume()\"", "").await;
-    person.cluster.wait_answer(old, "select min(id) from orders", "-1", PATIENCE).await.unwrap();
+    person.cluster.wait_answer(old, "select min(id) from orders", "-1", TIMEOUT).await.unwrap();
     // A lock stops the replay. It is not paused.
     old.sql("alter system set max_standby_streaming_delay = -1").await.unwrap();
     old.sql("select pg_reload_conf()").await.unwrap();
-    let reader = SqlSession::open(old.postgres, PATIENCE).await.unwrap();
-    reader.rows("begin; select from orders", PATIENCE).await.unwrap();
+    let reader = SqlSession::open(old.postgres, TIMEOUT).await.unwrap();
+    reader.rows("begin; select from orders", TIMEOUT).await.unwrap();
     leader.sql("begin; lock orders; insert into orders values (0); commit").await.unwrap();
     person.sees(replica, &format!("{} is more than 5 s or 100 MB behind", old.name)).await;
     drop(reader);
@@ -158,7 +158,7 @@ async fn two_primaries(person: &mut OnCall<'_>) {
     let list = person.runs(leader, LIST, &format!("{} runs as a primary", second.name)).await;
     assert!(list.contains("Maintenance mode: on"), "{list}");
     person.runs(leader, RESUME, "").await;
-    assert_eq!(person.cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(person.cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     person.runs(second, "matriarchctl quarantine list", &second.name).await;
 
     third.kill_coordinator();
@@ -180,7 +180,7 @@ async fn no_failover(person: &mut OnCall<'_>) {
     let receiver = second.cell("select pid from pg_stat_wal_receiver").await.unwrap().parse().unwrap();
     process::signal(receiver, Signal::STOP);
     old.sql("select pg_logical_emit_message(true, 'x', repeat('x', 20000000))").await.unwrap();
-    let published = until(PATIENCE, "the lag in the store", async || {
+    let published = until(TIMEOUT, "the lag in the store", async || {
         let members = old.get("/cluster").await?.json()["members"].take();
         Ok(members.as_array().unwrap().iter().any(|one| one["lag"].as_u64() > Some(19_000_000)).then_some(()))
     });
@@ -253,7 +253,7 @@ async fn table_dropped(person: &mut OnCall<'_>) {
     shell.env("PATH", format!("{}:/usr/bin:/bin", person.cluster.tools.postgres.display()));
     shell.env("PGHOST", &leader.dir).env("PGUSER", "postgres").current_dir(&leader.dir);
     RunAs::choose().unwrap().apply(&mut shell);
-    process::run(shell, PATIENCE).await.unwrap();
+    process::run(shell, TIMEOUT).await.unwrap();
     assert_eq!(leader.cell("select max(id) from orders").await.unwrap(), "42");
     person.runs(replica, "matriarchctl backup discard", "").await;
     let drill = json!({"drill": {"max_size": "1MB"}});
@@ -266,7 +266,7 @@ async fn connections_exhausted(person: &mut OnCall<'_>) {
     let (leader, replica, _) = person.reads("Connections are exhausted").await;
     let mut sessions = Vec::new();
     let refusal = loop {
-        match SqlSession::open(leader.postgres, PATIENCE).await {
+        match SqlSession::open(leader.postgres, TIMEOUT).await {
             Ok(session) => sessions.push(session),
             Err(error) => break format!("{error:#}"),
         }
@@ -275,7 +275,7 @@ async fn connections_exhausted(person: &mut OnCall<'_>) {
     // Applications leave the reserved connections to a superuser.
     sessions.truncate(sessions.len() - 3);
     for session in &sessions {
-        session.rows("begin", PATIENCE).await.unwrap();
+        session.rows("begin", TIMEOUT).await.unwrap();
     }
     person.sees(replica, &format!("connections to {} are in use", leader.name)).await;
     let count = "sudo -u postgres psql -c \"select state, count(*) from pg_stat_activity group by state\"";
@@ -283,7 +283,7 @@ async fn connections_exhausted(person: &mut OnCall<'_>) {
     person.runs(leader, "matriarchctl edit-config --pg max_connections=200", "").await;
     person.sees(replica, &format!("{} must be restarted", leader.name)).await;
     person.types(leader, "matriarchctl restart CLUSTER", "\ny\n\n", "").await;
-    let leader = person.cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = person.cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(leader.cell("show max_connections").await.unwrap(), "200");
 }
 
@@ -306,14 +306,14 @@ async fn disk_fills(person: &mut OnCall<'_>) {
     let free = rustix::fs::statvfs(&volume).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
     let size = free.saturating_sub(20 << 20).to_string();
     disk::tool("fallocate", &["--length", &size, &filler.to_string_lossy()]).await.unwrap();
-    let full = until(PATIENCE, "a write that fails", async || {
+    let full = until(TIMEOUT, "a write that fails", async || {
         Ok(old.sql("insert into orders values (0); select pg_switch_wal()").await.err())
     });
     println!("{:#}", full.await.unwrap());
     person.writes_again(old).await;
     person.sees(replica, &format!("The disk of {} is", old.name)).await;
     std::fs::remove_file(filler).unwrap();
-    person.cluster.wait_healthy(PATIENCE).await.unwrap();
+    person.cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -333,9 +333,9 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     let mut browser = browser("symptoms.py", &[]).await;
     let shown = BufReader::new(browser.stdout.take().unwrap()).lines();
     let mut person = OnCall { cluster: &cluster, browser, shown, part: "", unplayed: commands() };
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
-    let backed_up = until(PATIENCE, "a first backup", async || {
+    let backed_up = until(TIMEOUT, "a first backup", async || {
         Ok(leader.get("/backups").await?.json()["backups"].get(0).map(drop))
     });
     backed_up.await.unwrap();

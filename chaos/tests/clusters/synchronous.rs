@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 /// Time limit of a recovery.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(5);
 
@@ -32,7 +32,7 @@ async fn lend(mode: &Value, standbys: usize) -> BorrowedCluster {
         patch[key] = value.clone();
     }
     // Wait until the sync key of the previous test is gone.
-    let forgotten = until(PATIENCE, "the end of the record of before", async || {
+    let forgotten = until(TIMEOUT, "the end of the record of before", async || {
         Ok(record(&cluster).await?.is_none().then_some(()))
     });
     cluster.explain(forgotten.await).unwrap();
@@ -55,7 +55,7 @@ async fn record(cluster: &Cluster) -> anyhow::Result<Option<(String, u64, Vec<St
 /// names.
 async fn wait_standbys(cluster: &Cluster, count: usize) -> Vec<String> {
     let what = format!("{count} synchronous standbys");
-    let named = until(PATIENCE, &what, async || {
+    let named = until(TIMEOUT, &what, async || {
         let Some(leader) = cluster.leader().await else { return Ok(None) };
         let found = record(cluster).await?.filter(|(name, ..)| *name == leader.name);
         Ok(found.map(|(.., names)| names).filter(|names| names.len() == count))
@@ -68,7 +68,7 @@ async fn under_writes(cluster: &Cluster) -> Workload {
     let (leader, _) = cluster.roles().await.unwrap();
     leader.sql("drop table if exists writes").await.unwrap();
     let workload = Workload::start(&cluster.servers(), PACE).await.unwrap();
-    let written = until(PATIENCE, "rows", async || Ok((workload.acked() > 20).then_some(())));
+    let written = until(TIMEOUT, "rows", async || Ok((workload.acked() > 20).then_some(())));
     cluster.explain(written.await).unwrap();
     workload
 }
@@ -94,7 +94,7 @@ async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
         wait_standbys(&cluster, 1).await;
         let (leader, _) = cluster.roles().await.unwrap();
         // The leader may choose another standby if one is slow.
-        let same = until(PATIENCE, "the same standby in Postgres and in the record", async || {
+        let same = until(TIMEOUT, "the same standby in Postgres and in the record", async || {
             let shown = leader.cell("show synchronous_standby_names").await?;
             Ok(record(&cluster).await?.filter(|(.., names)| *names == [shown]).map(drop))
         });
@@ -102,11 +102,11 @@ async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
         leader.kill();
         // The leader may have chosen another standby just before it died.
         let (.., standbys) = record(&cluster).await.unwrap().unwrap();
-        let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+        let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         assert_eq!([next.name.as_str()], standbys[..], "{}", cluster.report());
-        cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+        cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
         leader.start().unwrap();
-        cluster.wait_healthy(PATIENCE).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
@@ -120,22 +120,22 @@ async fn a_lost_standby_is_replaced_and_the_last_one_leaves_the_leader_alone() {
     let (leader, _) = cluster.roles().await.unwrap();
     let first = wait_standbys(&cluster, 1).await;
     named(&cluster, &first[0]).kill();
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
-    let second = until(PATIENCE, "the other standby in its place", async || {
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
+    let second = until(TIMEOUT, "the other standby in its place", async || {
         let found = record(&cluster).await?.map(|(.., names)| names).unwrap_or_default();
         Ok((found.len() == 1 && found != first).then_some(found))
     });
     let second = cluster.explain(second.await).unwrap();
     named(&cluster, &second[0]).kill();
     wait_standbys(&cluster, 0).await;
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     leader.kill();
     for name in [&first[0], &second[0]] {
         named(&cluster, name).start().unwrap();
     }
     assert!(has_no_leader(&cluster).await, "one that lacks commits was promoted\n{}", cluster.report());
     leader.start().unwrap();
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name);
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -148,7 +148,7 @@ async fn strict_commits_wait_for_a_standby() {
     for replica in &replicas {
         replica.kill();
     }
-    let said = until(PATIENCE, "the reason why commits wait", async || {
+    let said = until(TIMEOUT, "the reason why commits wait", async || {
         let why = leader.get("/why").await?.json();
         Ok(why.to_string().contains("no standby can acknowledge them").then_some(()))
     });
@@ -159,7 +159,7 @@ async fn strict_commits_wait_for_a_standby() {
     for replica in &replicas {
         replica.start().unwrap();
     }
-    cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     wait_standbys(&cluster, 1).await;
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
@@ -172,7 +172,7 @@ async fn rows_for_a_client(cluster: &Cluster, of: &ClusterNode) -> anyhow::Resul
         .args(["-U", "reader", "-d", "postgres", "-XAtc", "select count(*) from unseen"])
         .env("PGPASSWORD", "reader")
         .env("PGCONNECT_TIMEOUT", "5");
-    let ended = chaos::cluster::process::end_of(psql, PATIENCE).await?;
+    let ended = chaos::cluster::process::end_of(psql, TIMEOUT).await?;
     Ok(if ended.code == Some(0) { Ok(ended.out.trim().to_owned()) } else { Err(ended.err) })
 }
 
@@ -199,14 +199,14 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
         replica.kill();
         let streams =
             format!("select count(*) from pg_stat_replication where application_name = '{}'", replica.name);
-        cluster.wait_answer(leader, &streams, "0", PATIENCE).await.unwrap();
+        cluster.wait_answer(leader, &streams, "0", TIMEOUT).await.unwrap();
     }
-    let session = chaos::cluster::sql::SqlSession::open(leader.postgres, PATIENCE).await.unwrap();
-    let waits = until(PATIENCE, "a commit that waits", async || {
+    let session = chaos::cluster::sql::SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
+    let waits = until(TIMEOUT, "a commit that waits", async || {
         let sql = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
         Ok((leader.cell(sql).await? == "1").then_some(()))
     });
-    let (inserted, waits) = tokio::join!(session.rows("insert into unseen values (1)", PATIENCE), async {
+    let (inserted, waits) = tokio::join!(session.rows("insert into unseen values (1)", TIMEOUT), async {
         let waits = waits.await;
         let before = leader.postmaster();
         leader.kill_postmaster();
@@ -214,7 +214,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
     });
     let before = cluster.explain(waits).unwrap();
     assert!(inserted.is_err(), "the commit was acknowledged by nobody");
-    let again = until(PATIENCE, "the server started again in place", async || {
+    let again = until(TIMEOUT, "the server started again in place", async || {
         let other = leader.postmaster().is_some_and(|pid| Some(pid) != before);
         Ok((other && leader.cell("select not pg_is_in_recovery()").await? == "t").then_some(()))
     });
@@ -236,7 +236,7 @@ async fn after_a_crash_no_client_reads_unreplicated_rows() {
         "{refused:?}\n{}",
         cluster.report()
     );
-    let said = until(PATIENCE, "why clients are not let in", async || {
+    let said = until(TIMEOUT, "why clients are not let in", async || {
         let why = leader.get("/why").await?.json().to_string();
         Ok(why.contains("clients are not let in").then_some(()))
     });
@@ -246,9 +246,9 @@ async fn after_a_crash_no_client_reads_unreplicated_rows() {
         replica.start().unwrap();
     }
     let seen =
-        until(PATIENCE, "the client let in", async || Ok(rows_for_a_client(&cluster, leader).await?.ok()));
+        until(TIMEOUT, "the client let in", async || Ok(rows_for_a_client(&cluster, leader).await?.ok()));
     assert_eq!(cluster.explain(seen.await).unwrap(), "1");
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, leader.name, "{}", cluster.report());
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name, "{}", cluster.report());
     assert_eq!(leader.timeline().await.unwrap(), timeline);
     wait_standbys(&cluster, 1).await;
 
@@ -257,7 +257,7 @@ async fn after_a_crash_no_client_reads_unreplicated_rows() {
     let off = json!({"synchronous_mode_strict": false});
     leader.send("PATCH", "/config", &off).await.unwrap();
     let seen =
-        until(PATIENCE, "the client let in", async || Ok(rows_for_a_client(&cluster, leader).await?.ok()));
+        until(TIMEOUT, "the client let in", async || Ok(rows_for_a_client(&cluster, leader).await?.ok()));
     assert_eq!(cluster.explain(seen.await).unwrap(), "1");
 }
 
@@ -271,13 +271,13 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
         let standbys = wait_standbys(&cluster, 2).await;
         let (leader, _) = cluster.roles().await.unwrap();
         let wanted = format!("ANY 1 ({})", standbys.join(","));
-        cluster.wait_answer(leader, "show synchronous_standby_names", &wanted, PATIENCE).await.unwrap();
+        cluster.wait_answer(leader, "show synchronous_standby_names", &wanted, TIMEOUT).await.unwrap();
         assert_eq!(record(&cluster).await.unwrap().unwrap().1, 1);
         leader.kill();
-        let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
-        cluster.explain(workload.wait_acks_after(Moment::now(), PATIENCE).await).unwrap();
+        let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+        cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
         leader.start().unwrap();
-        cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+        cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     }
     let standbys = wait_standbys(&cluster, 2).await;
     let (leader, _) = cluster.roles().await.unwrap();
@@ -286,7 +286,7 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
     named(&cluster, &standbys[0]).kill();
     assert!(has_no_leader(&cluster).await, "one without a quorum was promoted\n{}", cluster.report());
     named(&cluster, &standbys[0]).start().unwrap();
-    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     leader.start().unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
@@ -301,7 +301,7 @@ async fn writes_after_a_deleted_leader_key_are_not_acknowledged_by_a_quorum() {
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     for replica in replicas {
         let replicates_from_epoch =
-            until(PATIENCE, "a standby that replicates_from_epoch the leader", async || {
+            until(TIMEOUT, "a standby that replicates_from_epoch the leader", async || {
                 let status = replica.get("/patroni").await?.json();
                 Ok((status["patroni"]["replicates_from_epoch"] == json!(key.created)).then_some(()))
             });
@@ -310,7 +310,7 @@ async fn writes_after_a_deleted_leader_key_are_not_acknowledged_by_a_quorum() {
     leader.signal(Signal::STOP);
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     let deleted = Moment::now();
-    cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     println!("somebody else led {:?} after the key was deleted", Moment::now().since(deleted));
     leader.signal(Signal::CONT);
     nothing_is_lost(&cluster, workload).await.unwrap();
@@ -326,7 +326,7 @@ async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it() 
     let (leader, replicas) = cluster.roles().await.unwrap();
     let other = replicas.iter().find(|node| node.name != standbys[0]).unwrap();
     let standby = named(&cluster, &standbys[0]);
-    let codes = until(PATIENCE, "the answers of a synchronous and of an asynchronous standby", async || {
+    let codes = until(TIMEOUT, "the answers of a synchronous and of an asynchronous standby", async || {
         let mut codes = Vec::new();
         for (path, wanted) in [
             ("/sync", [503, 200, 503]),
@@ -356,7 +356,7 @@ async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it() 
     assert_eq!((refused.status, refused.body.as_str()), (412, text));
     let answer = leader.send("POST", "/switchover", &json!({"leader": leader.name})).await.unwrap();
     assert_eq!(answer.body, format!("Successfully switched over to \"{}\"", standby.name));
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -371,7 +371,7 @@ async fn turning_synchronous_mode_off_restores_the_operators_list() {
     let other = replicas.iter().find(|node| node.name != standbys[0]).unwrap();
     let answer = leader.send("POST", "/failover", &json!({"candidate": other.name})).await.unwrap();
     assert_eq!(answer.body, format!("Successfully failed over to \"{}\"", other.name));
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     wait_standbys(&cluster, 1).await;
 
     let own = json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 1 (*)"}}});
@@ -380,7 +380,7 @@ async fn turning_synchronous_mode_off_restores_the_operators_list() {
     let said =
         cluster.matriarchctl(&["edit-config", "--force", "-s", "synchronous_mode=false"]).await.unwrap();
     assert_eq!(said.code, Some(0), "{said:?}");
-    let restored = until(PATIENCE, "the operator's own list", async || {
+    let restored = until(TIMEOUT, "the operator's own list", async || {
         let shown = leader.cell("show synchronous_standby_names").await?;
         Ok((shown == "ANY 1 (*)" && record(&cluster).await?.is_none()).then_some(()))
     });
@@ -415,25 +415,25 @@ async fn a_foreign_walsender_with_a_members_name_is_terminated() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let ended = until(PATIENCE, "the end of the stranger", async || Ok(stranger.try_wait()?));
+        let ended = until(TIMEOUT, "the end of the stranger", async || Ok(stranger.try_wait()?));
         let ended = ended.await;
         // It has already ended, or the test will fail.
         let _ = stranger.kill();
         cluster.explain(ended).unwrap();
-        cluster.wait_log(leader, &format!("it calls itself {name} "), PATIENCE).await.unwrap();
+        cluster.wait_log(leader, &format!("it calls itself {name} "), TIMEOUT).await.unwrap();
     }
     cluster
         .wait_answer(
             leader,
             "select active from pg_replication_slots where slot_name = 'stranger'",
             "f",
-            PATIENCE,
+            TIMEOUT,
         )
         .await
         .unwrap();
     leader.sql("select pg_drop_replication_slot('stranger')").await.unwrap();
-    cluster.wait_log(leader, "does not use that member's slot", PATIENCE).await.unwrap();
-    let told = until(PATIENCE, "how long it was there", async || {
+    cluster.wait_log(leader, "does not use that member's slot", TIMEOUT).await.unwrap();
+    let told = until(TIMEOUT, "how long it was there", async || {
         let page = leader.get("/metrics").await?.body;
         let metric = |name: &str| {
             let line = page.lines().find(|line| line.starts_with(name))?;
@@ -457,7 +457,7 @@ async fn a_standby_that_does_not_replay_is_replaced() {
     named(&cluster, &stuck[0]).sql("select pg_wal_replay_pause()").await.unwrap();
     let much = "set synchronous_commit = local; create table much as select generate_series(1, 9999)";
     leader.sql(much).await.unwrap();
-    let other = until(PATIENCE, "the other standby", async || {
+    let other = until(TIMEOUT, "the other standby", async || {
         Ok(record(&cluster).await?.filter(|(.., names)| names.len() == 1 && *names != stuck).map(drop))
     });
     cluster.explain(other.await).unwrap();

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::quarantine::{free, last, put_back, reinitialize, users};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a directory for the node that the user of Postgres owns.
 fn folder(node: &ClusterNode, name: &str) -> PathBuf {
@@ -31,7 +31,7 @@ fn alike(path: &Path) -> Vec<PathBuf> {
 }
 
 async fn has_rows(node: &ClusterNode, rows: &str) -> anyhow::Result<()> {
-    until(PATIENCE, "the rows of the tablespace", async || {
+    until(TIMEOUT, "the rows of the tablespace", async || {
         let found = node.sql("select string_agg(id::text, ' ' order by id) from apart").await?;
         Ok((found.concat() == [rows]).then_some(()))
     })
@@ -54,11 +54,11 @@ async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
     .unwrap();
     let whole = async {
         n1.start()?;
-        until(PATIENCE, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
+        until(TIMEOUT, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
         n1.sql(&format!("create tablespace apart location '{}'", space.display())).await?;
         n1.sql("create table apart (id int) tablespace apart; insert into apart values (1)").await?;
         n2.start()?;
-        cluster.wait_healthy(PATIENCE).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         has_rows(n2, "1").await?;
         reinitialize(&cluster, n2, n1).await;
         let entry = last(n2).await?;
@@ -105,20 +105,20 @@ async fn the_contents_of_a_mount_point_are_moved() {
         for node in &cluster.nodes {
             node.start()?;
         }
-        let leader = cluster.wait_healthy(PATIENCE).await?;
+        let leader = cluster.wait_healthy(TIMEOUT).await?;
         let (_, replicas) = cluster.roles().await?;
         let refused = replicas[0].send("POST", "/reinitialize", &json!({})).await?;
         let told = refused.body.contains("pgsql_tmp/pgsql_tmp.quarantine");
         anyhow::ensure!(refused.status == 503 && told, "{refused:?}");
-        cluster.wait_healthy(PATIENCE).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         for node in &cluster.nodes {
             node.edit(&json!({"matriarch": {"quarantine_dir": within(node)}}))?;
             node.kill_coordinator();
             node.start()?;
-            until(PATIENCE, "the daemon", async || Ok((node.code("/liveness").await == 200).then_some(())))
+            until(TIMEOUT, "the daemon", async || Ok((node.code("/liveness").await == 200).then_some(())))
                 .await?;
         }
-        cluster.wait_healthy(PATIENCE).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         reinitialize(&cluster, replicas[0], leader).await;
         let entry = last(replicas[0]).await?;
         anyhow::ensure!(within(replicas[0]).join(&entry).join("data/PG_VERSION").is_file());
@@ -128,7 +128,7 @@ async fn the_contents_of_a_mount_point_are_moved() {
         anyhow::ensure!(!copied, "the quarantine was copied");
         let freed = free(&cluster, replicas[0], &entry).await?;
         anyhow::ensure!(freed.code == Some(0), "{freed:?}");
-        cluster.wait_healthy(PATIENCE).await.map(drop)
+        cluster.wait_healthy(TIMEOUT).await.map(drop)
     };
     let ended = whole.await;
     cluster.explain(ended).unwrap();
@@ -139,7 +139,7 @@ async fn follower_of<'a>(cluster: &'a Cluster, next: &ClusterNode) -> anyhow::Re
     let leader = cluster.roles().await?.0;
     let hand_over = json!({"leader": leader.name, "candidate": next.name});
     cluster.switch_over(leader, &hand_over).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let (_, replicas) = cluster.roles().await?;
     replicas.first().copied().context("nobody follows")
 }
@@ -166,7 +166,7 @@ async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
         // The daemon checks the space when it starts and then every minute.
         node.kill_coordinator();
         node.start()?;
-        let alarm = until(PATIENCE, "the alarm", async || {
+        let alarm = until(TIMEOUT, "the alarm", async || {
             let log = node.log();
             Ok((log.contains("bytes are free where the quarantine is") && log.contains("make space"))
                 .then_some(()))
@@ -175,7 +175,7 @@ async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
         anyhow::ensure!(
             node.data().with_extension("quarantine").join(&entry).join("data/PG_VERSION").is_file()
         );
-        cluster.wait_healthy(PATIENCE).await.map(drop)
+        cluster.wait_healthy(TIMEOUT).await.map(drop)
     };
     let ended = whole.await;
     cluster.explain(ended).unwrap();

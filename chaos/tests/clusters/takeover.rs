@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::custom_methods::{as_operator, shared};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Failing work is shown after a minute.
 const TOLD: Duration = Duration::from_secs(120);
 
@@ -42,7 +42,7 @@ async fn beside_a_server(spec: Spec, roles: &str) -> (Cluster, Option<i32>) {
 }
 
 async fn leads(cluster: &Cluster, node: &ClusterNode) {
-    let leads = until(PATIENCE, "the server as the leader's", async || {
+    let leads = until(TIMEOUT, "the server as the leader's", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
     });
     cluster.explain(leads.await).unwrap();
@@ -54,7 +54,7 @@ async fn goes_on(role: &str, words: &str, correction: &str) {
     let (cluster, postmaster) = beside_a_server(Spec::matriarch(1), role).await;
     let node = &cluster.nodes[0];
     node.start().unwrap();
-    let told = until(PATIENCE, words, async || {
+    let told = until(TIMEOUT, words, async || {
         let because = node.get("/why").await?.json()["because"].as_str().unwrap_or_default().to_owned();
         Ok(because.contains(words).then_some(()))
     });
@@ -147,15 +147,15 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
     point(&place, &package);
     let theirs = std::fs::read_to_string(package.join("postmaster.pid")).unwrap();
     second.start().unwrap();
-    cluster.wait_streaming(second, first, PATIENCE).await.unwrap();
+    cluster.wait_streaming(second, first, TIMEOUT).await.unwrap();
     let data = second.data().display().to_string();
     assert_eq!(second.cell("show data_directory").await.unwrap(), data);
 
     // The path does not exist at all.
     point(&place, Path::new("/nowhere"));
-    second.stop(PATIENCE).await.unwrap();
+    second.stop(TIMEOUT).await.unwrap();
     second.start().unwrap();
-    cluster.wait_streaming(second, first, PATIENCE).await.unwrap();
+    cluster.wait_streaming(second, first, TIMEOUT).await.unwrap();
     assert_eq!(std::fs::read_to_string(package.join("postmaster.pid")).unwrap(), theirs);
     assert!(!package.join("standby.signal").exists());
 }

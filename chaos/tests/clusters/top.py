@@ -19,7 +19,7 @@ import time
 import pyte
 
 *command, leader = sys.argv[1:]
-PATIENCE = 90
+TIMEOUT = 90
 COLOR = re.compile(rb"\x1b\[3[0-8][;m]")
 
 
@@ -50,7 +50,7 @@ class View:
 
     def wait(self, *texts, without=()):
         """Waits until the screen has all texts, and none of `without`."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while True:
             # A long text is continued on the next line.
             shown = " ".join(" ".join(self.screen.display).split())
@@ -65,7 +65,7 @@ class View:
     def ended(self):
         """Waits for the end. The terminal must be restored."""
         settings = None
-        while self.read(PATIENCE):
+        while self.read(TIMEOUT):
             settings = termios.tcgetattr(self.terminal)
         assert os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1]) == 0
         assert self.written.rstrip().endswith(b"\x1b[?1049l\x1b[?25h"), self.written[-80:]

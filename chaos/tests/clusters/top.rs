@@ -8,7 +8,7 @@ use chaos::{Cluster, HaProgram, Spec};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
-const PATIENCE: Duration = Duration::from_secs(400);
+const TIMEOUT: Duration = Duration::from_secs(400);
 
 #[tokio::test]
 async fn top_follows_the_cluster_and_restores_the_terminal() {
@@ -45,6 +45,6 @@ async fn top_follows_the_cluster_and_restores_the_terminal() {
         errors.read_to_string(&mut text).await.unwrap();
         (person.wait().await.unwrap(), text)
     };
-    let (status, text) = tokio::time::timeout(PATIENCE, played).await.unwrap();
+    let (status, text) = tokio::time::timeout(TIMEOUT, played).await.unwrap();
     assert!(status.success(), "{text}\n{}", cluster.report());
 }

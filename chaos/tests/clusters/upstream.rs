@@ -5,7 +5,7 @@ use std::time::Duration;
 use chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn tag(node: &ClusterNode, tags: &Value) {
     node.edit(&json!({"tags": tags})).unwrap();
@@ -14,7 +14,7 @@ async fn tag(node: &ClusterNode, tags: &Value) {
 
 /// Waits until a query returns `wanted` on this node.
 async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
-    cluster.wait_answer(node, sql, wanted, PATIENCE).await.unwrap();
+    cluster.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();
 }
 
 /// A replica with the tag `replicatefrom` streams from that member, or from the leader while that
@@ -25,11 +25,11 @@ async fn a_replica_follows_the_member_in_its_tags() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (upstream, follower) = (replicas[0], replicas[1]);
     tag(follower, &json!({"replicatefrom": upstream.name})).await;
-    cluster.wait_streaming(follower, upstream, PATIENCE).await.unwrap();
+    cluster.wait_streaming(follower, upstream, TIMEOUT).await.unwrap();
     upstream.kill();
-    cluster.wait_streaming(follower, leader, PATIENCE).await.unwrap();
+    cluster.wait_streaming(follower, leader, TIMEOUT).await.unwrap();
     upstream.start().unwrap();
-    cluster.wait_streaming(follower, upstream, PATIENCE).await.unwrap();
+    cluster.wait_streaming(follower, upstream, TIMEOUT).await.unwrap();
     tag(follower, &json!({"replicatefrom": null, "nostream": true})).await;
     let slot = format!("select count(*) from pg_replication_slots where slot_name = '{}'", follower.name);
     says(&cluster, follower, "show primary_conninfo", "").await;
@@ -38,7 +38,7 @@ async fn a_replica_follows_the_member_in_its_tags() {
         says(&cluster, node, &slot, "0").await;
     }
     tag(follower, &json!({"nostream": null})).await;
-    cluster.wait_streaming(follower, leader, PATIENCE).await.unwrap();
+    cluster.wait_streaming(follower, leader, TIMEOUT).await.unwrap();
     says(&cluster, leader, &slot, "1").await;
 }
 
@@ -50,7 +50,7 @@ async fn a_replica_with_too_small_settings_is_restarted() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let more = json!({"postgresql": {"parameters": {"max_connections": 77}}});
     cluster.patch_config(&more).await.unwrap();
-    let pending = until(PATIENCE, "both to wait for a restart", async || {
+    let pending = until(TIMEOUT, "both to wait for a restart", async || {
         let of = async |node: &ClusterNode| node.get("/patroni").await.map(|answer| answer.json());
         let (one, other) = (of(leader).await?, of(replicas[0]).await?);
         Ok((one["pending_restart"] == true && other["pending_restart"] == true).then_some(()))
@@ -63,7 +63,7 @@ async fn a_replica_with_too_small_settings_is_restarted() {
     says(&cluster, replicas[0], "show max_connections", "77").await;
     says(&cluster, replicas[0], "select count(*) from pg_class where relname = 'after'", "1").await;
     let why = "Postgres has paused replay, since its settings are lower than the primary's";
-    cluster.wait_log(replicas[0], why, PATIENCE).await.unwrap();
+    cluster.wait_log(replicas[0], why, TIMEOUT).await.unwrap();
 }
 
 /// Before a synchronous standby restarts, it publishes the tag `nosync`. It waits until the leader
@@ -75,7 +75,7 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     let dcs = json!({"synchronous_mode": true, "ttl": 30, "loop_wait": 10});
     let cluster = Cluster::healthy(Spec::tested(3).dcs(&dcs)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let named = until(PATIENCE, "a synchronous standby", async || {
+    let named = until(TIMEOUT, "a synchronous standby", async || {
         let names = leader.cell("show synchronous_standby_names").await?;
         let record = cluster.store.get(&cluster.key("sync")).await?;
         let record: Value = record.map_or(Ok(Value::Null), |key| serde_json::from_str(&key.value))?;
@@ -105,7 +105,7 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     if let Some((restarting, _)) = restarting {
         assert!(released < *restarting, "released at {released}, gone at {restarting}");
     }
-    let back = until(PATIENCE, "the tag to be gone again", async || {
+    let back = until(TIMEOUT, "the tag to be gone again", async || {
         let key = cluster.store.get(&cluster.key(&format!("members/{before}"))).await?;
         Ok(key.is_some_and(|key| !key.value.contains("nosync")).then_some(()))
     });

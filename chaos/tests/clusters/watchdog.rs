@@ -13,7 +13,7 @@ use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A pipe that records each byte written to it, with its time.
 struct WatchdogDevice {
@@ -54,7 +54,7 @@ impl WatchdogDevice {
     }
 
     async fn wait(&self, cluster: &Cluster, what: &str, is: impl Fn(&str) -> bool) {
-        let seen = until(PATIENCE, what, async || Ok(is(&self.text()).then_some(())));
+        let seen = until(TIMEOUT, what, async || Ok(is(&self.text()).then_some(())));
         cluster.explain(seen.await).unwrap_or_else(|error| panic!("{:?}: {error:#}", self.text()));
     }
 }
@@ -85,14 +85,14 @@ async fn only_a_leader_that_holds_its_lease_pings() {
     let cluster = Cluster::in_slot(Spec::tested(3)).await.unwrap();
     let devices: Vec<WatchdogDevice> = cluster.nodes.iter().map(WatchdogDevice::of).collect();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let of = |node: &ClusterNode| devices.iter().find(|device| device.path.starts_with(&node.dir)).unwrap();
     let device = of(leader);
     device.wait(&cluster, "pings", |text| text.ends_with("111")).await;
     let ttl = cluster.ttl().as_secs();
     assert!(device.text().contains(&format!("Ctimeout={}\n", ttl / 2)), "{}", device.text());
     let activated = format!("activated with {} second timeout, timing slack", ttl / 2);
-    cluster.wait_log(leader, &activated, PATIENCE).await.unwrap();
+    cluster.wait_log(leader, &activated, TIMEOUT).await.unwrap();
     let timeout = Duration::from_secs_f64(metric(leader, "matriarch_watchdog_timeout_seconds").await);
     assert_eq!(timeout, Duration::from_secs(ttl / 2));
     for other in cluster.others(leader) {
@@ -106,18 +106,18 @@ async fn only_a_leader_that_holds_its_lease_pings() {
     device.wait(&cluster, "pings after pause", |text| text.ends_with("111")).await;
 
     // After a clean stop the fencer disables the watchdog, because it has seen the server end.
-    assert_eq!(leader.stop(PATIENCE).await.unwrap(), Some(0));
+    assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
     device.wait(&cluster, "the end of the watch", |text| text.ends_with('V')).await;
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     leader.start().unwrap();
-    cluster.wait_streaming(leader, next, PATIENCE).await.unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
 
     let device = of(next);
     device.wait(&cluster, "pings of the next leader", |text| text.ends_with("111")).await;
     next.signal(Signal::STOP);
     let fencer = next.fencer().unwrap();
     chaos::cluster::process::signal(fencer, Signal::STOP);
-    let successor = until(PATIENCE, "a successor", async || {
+    let successor = until(TIMEOUT, "a successor", async || {
         for node in cluster.others(next) {
             if node.code("/primary").await == 200 {
                 return Ok(Some(Moment::now()));
@@ -134,7 +134,7 @@ async fn only_a_leader_that_holds_its_lease_pings() {
     chaos::cluster::process::signal(fencer, Signal::CONT);
     next.signal(Signal::CONT);
     device.wait(&cluster, "the end of the watch", |text| text.ends_with('V')).await;
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// A node without its required watchdog does not lead and reports the reason (P213).
@@ -146,18 +146,18 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     require(barred, &missing);
     let _devices: Vec<WatchdogDevice> = rest.iter().map(WatchdogDevice::of).collect();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(PATIENCE).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_ne!(leader.name, barred.name);
-    let told = until(PATIENCE, "the complaint", async || {
+    let told = until(TIMEOUT, "the complaint", async || {
         Ok((barred.get("/patroni").await?.json()["watchdog_failed"] == true).then_some(()))
     });
     cluster.explain(told.await).unwrap();
     let why = format!("watchdog.mode is required, and {} cannot be used: No such file", missing.display());
-    cluster.wait_log(barred, &why, PATIENCE).await.unwrap();
+    cluster.wait_log(barred, &why, TIMEOUT).await.unwrap();
     let other = cluster.others(leader).into_iter().find(|node| node.name != barred.name).unwrap();
     // `why` names the real reason of each member, not the tag that it publishes because of it.
     let keeps = async |node: &ClusterNode, words: &str| {
-        let shown = until(PATIENCE, words, async || {
+        let shown = until(TIMEOUT, words, async || {
             let rows = cluster.matriarchctl(&["why", "-f", "tsv"]).await?.out;
             let row = rows.lines().find(|row| row.starts_with(&node.name)).unwrap_or_default();
             anyhow::ensure!(row.split('\t').nth(4).is_some_and(|cell| cell.contains(words)), "{rows}");
@@ -175,18 +175,18 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     let asked = json!({"leader": leader.name, "candidate": barred.name});
     assert_eq!(leader.send("POST", "/switchover", &asked).await.unwrap().status, 412);
     leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], PATIENCE).await.unwrap();
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(next.name, other.name);
 
     // When its watchdog device exists, the node may lead.
     let device = WatchdogDevice::of(barred);
     barred.signal(Signal::HUP);
-    let allowed = until(PATIENCE, "the end of the complaint", async || {
+    let allowed = until(TIMEOUT, "the end of the complaint", async || {
         Ok(barred.get("/patroni").await?.json().get("watchdog_failed").is_none().then_some(()))
     });
     cluster.explain(allowed.await).unwrap();
     leader.start().unwrap();
-    cluster.wait_healthy(PATIENCE).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     let asked = json!({"leader": next.name, "candidate": barred.name});
     cluster.switch_over(next, &asked).await.unwrap();
     device.wait(&cluster, "pings of the new leader", |text| text.ends_with("111")).await;

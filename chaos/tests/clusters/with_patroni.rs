@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::fencer::wait_armed;
 use crate::pause::wait_pause;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The second node's name, and the slot name that Patroni derives from it.
 const SECOND: (&str, &str) = ("Node-2.x", "node_2_x");
@@ -25,8 +25,8 @@ async fn lend(leader: usize) -> anyhow::Result<BorrowedCluster> {
     let cluster = CLUSTER.lend().await?;
     let wanted = &cluster.nodes[leader].name;
     // Patroni aborts a switchover if the candidate is too busy to answer.
-    let leads = until(3 * PATIENCE, "the wanted leader", async || {
-        let now = cluster.wait_healthy(PATIENCE).await?;
+    let leads = until(3 * TIMEOUT, "the wanted leader", async || {
+        let now = cluster.wait_healthy(TIMEOUT).await?;
         if now.name != *wanted {
             let answer =
                 now.send("POST", "/switchover", &json!({"leader": now.name, "candidate": wanted})).await?;
@@ -49,7 +49,7 @@ async fn found() -> anyhow::Result<Cluster> {
     for node in &cluster.nodes[..2] {
         node.start()?;
     }
-    let pair = until(PATIENCE, "a leader and a replica", async || {
+    let pair = until(TIMEOUT, "a leader and a replica", async || {
         let members = cluster.nodes[0].get("/cluster").await?.json()["members"].clone();
         let states = members
             .as_array()
@@ -61,7 +61,7 @@ async fn found() -> anyhow::Result<Cluster> {
     });
     cluster.explain(pair.await)?;
     cluster.nodes[2].start()?;
-    cluster.wait_healthy(PATIENCE).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(cluster)
 }
 
@@ -85,7 +85,7 @@ async fn stream_through_their_slots(cluster: &Cluster) -> anyhow::Result<()> {
     let mut wanted: Vec<[String; 2]> =
         replicas.iter().map(|node| [node.name.clone(), slot(&node.name)]).collect();
     wanted.sort();
-    let streaming = until(PATIENCE, "every replica in its slot", async || {
+    let streaming = until(TIMEOUT, "every replica in its slot", async || {
         Ok((leader.sql(sql).await? == wanted).then_some(()))
     });
     cluster.explain(streaming.await)
@@ -115,7 +115,7 @@ async fn a_matriarch_node_is_a_replica_among_patronis() {
         let members = node.get("/cluster").await.unwrap().json()["members"].clone();
         assert_eq!(members.as_array().map(Vec::len), Some(3), "{} says {members}", node.name);
     }
-    let answers = until(PATIENCE, "a replica that answers as one", async || {
+    let answers = until(TIMEOUT, "a replica that answers as one", async || {
         let codes = [cluster.nodes[2].code("/replica").await, cluster.nodes[2].code("/primary").await];
         Ok((codes == [200, 503]).then_some(()))
     });
@@ -133,14 +133,14 @@ async fn leadership_goes_to_matriarch_and_back_without_loss() {
     let before: Vec<usize> = cluster.nodes.iter().map(rewinds).collect();
     let said = cluster.patronictl(&["switchover", "--candidate", "n3", "--force"]).await.unwrap();
     assert!(said.out.contains("Successfully switched over to \"n3\""), "{said:?}\n{}", cluster.report());
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, "n3");
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n3");
     stream_through_their_slots(&cluster).await.unwrap();
-    workload.wait_acks_after(Moment::now(), PATIENCE).await.unwrap();
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
 
     let body = json!({"leader": "n3", "candidate": "n1"});
     let answer = cluster.nodes[2].send("POST", "/switchover", &body).await.unwrap();
     assert_eq!(answer.body, "Successfully switched over to \"n1\"", "{}", cluster.report());
-    assert_eq!(cluster.wait_healthy(PATIENCE).await.unwrap().name, "n1");
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n1");
     stream_through_their_slots(&cluster).await.unwrap();
     nothing_is_lost(&cluster, workload).await.unwrap();
     let after: Vec<usize> = cluster.nodes.iter().map(rewinds).collect();
@@ -165,7 +165,7 @@ async fn fall_behind(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<
     leader.sql("create table much as select repeat('x', 100) from generate_series(1, 30000)").await?;
     let written: u64 = leader.cell("select (pg_current_wal_lsn() - '0/0')::bigint").await?.parse()?;
     leader.sql("drop table much").await?;
-    let known = until(PATIENCE, "the leader's position in the store", async || {
+    let known = until(TIMEOUT, "the leader's position in the store", async || {
         let status = cluster.store.get(&cluster.key("status")).await?.context("no status")?;
         let status: Value = serde_json::from_str(&status.value)?;
         Ok(status["optime"].as_u64().is_some_and(|at| at >= written).then_some(()))
@@ -183,7 +183,7 @@ async fn the_one_ahead_takes_over(leader: usize, ahead: usize, expire: bool) -> 
     old.sql("drop table if exists extra; create table extra (id int)").await?;
     cut_off(old, behind.context("three nodes")?).await?;
     fall_behind(&cluster, old).await?;
-    workload.wait_acks_after(Moment::now(), PATIENCE).await?;
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await?;
     cut_off(old, next).await?;
     old.sql("set synchronous_commit = local; insert into extra values (1)").await?;
     let (before, rewound) = (cluster.store.revision().await?, rewinds(old));
@@ -193,12 +193,12 @@ async fn the_one_ahead_takes_over(leader: usize, ahead: usize, expire: bool) -> 
         cluster.store.delete(&cluster.key("leader")).await?;
         cluster.store.delete(&cluster.key(&format!("members/{}", old.name))).await?;
     }
-    let now = cluster.wait_leader(&[&old.name], PATIENCE).await?;
+    let now = cluster.wait_leader(&[&old.name], TIMEOUT).await?;
     anyhow::ensure!(now.name == next.name, "{} leads\n{}", now.name, cluster.report());
     old.start()?;
-    cluster.wait_streaming(old, next, PATIENCE).await?;
-    cluster.wait_healthy(PATIENCE).await?;
-    let gone = until(PATIENCE, "the end of the row that nobody else had", async || {
+    cluster.wait_streaming(old, next, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    let gone = until(TIMEOUT, "the end of the row that nobody else had", async || {
         Ok((old.sql("select * from extra").await?.is_empty()).then_some(()))
     });
     cluster.explain(gone.await)?;
@@ -241,13 +241,13 @@ async fn become_program(cluster: &mut Cluster, node: usize, program: HaProgram) 
     let exe = cluster.exe(program).await?;
     cluster.nodes[node].become_program(program, exe);
     cluster.nodes[node].start()?;
-    let serves = until(PATIENCE, "the new program with a running Postgres", async || {
+    let serves = until(TIMEOUT, "the new program with a running Postgres", async || {
         let status = cluster.nodes[node].get("/patroni").await?.json();
         let ours = status.pointer("/patroni/matriarch").is_some();
         Ok((status["state"] == "running" && ours == (program == HaProgram::Matriarch)).then_some(()))
     });
     cluster.explain(serves.await)?;
-    cluster.wait_healthy(PATIENCE).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// Replaces the daemon of the leader (0) or a replica (1) by the other program and back, within the
@@ -269,7 +269,7 @@ async fn swap(node: usize, paused: bool) -> anyhow::Result<()> {
             if cluster.nodes[node].program == HaProgram::Matriarch {
                 wait_armed(cluster, &cluster.nodes[node], false).await;
             }
-            cluster.nodes[node].stop(PATIENCE).await?;
+            cluster.nodes[node].stop(TIMEOUT).await?;
         } else {
             cluster.nodes[node].kill_coordinator();
         }
@@ -277,7 +277,7 @@ async fn swap(node: usize, paused: bool) -> anyhow::Result<()> {
         if paused {
             cluster.patronictl(&["resume"]).await?;
             wait_pause(cluster, false).await?;
-            cluster.wait_healthy(PATIENCE).await?;
+            cluster.wait_healthy(TIMEOUT).await?;
         }
         let now = cluster.nodes[node].postmaster();
         anyhow::ensure!(
@@ -325,11 +325,11 @@ async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
     for program in [HaProgram::Matriarch, HaProgram::Patroni] {
         cluster.patronictl(&["pause", "--wait"]).await.unwrap();
         for node in 0..cluster.nodes.len() {
-            cluster.nodes[node].stop(PATIENCE).await.unwrap();
+            cluster.nodes[node].stop(TIMEOUT).await.unwrap();
             become_program(&mut cluster, node, program).await.unwrap();
         }
         cluster.patronictl(&["resume", "--wait"]).await.unwrap();
-        cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     }
     assert_eq!(postmasters(&cluster), before, "Postgres was restarted\n{}", cluster.report());
     let outage = workload.outage_since(started);
@@ -349,9 +349,9 @@ async fn a_member_taken_over_on_the_first_timeline_leads_on_after_a_restart() {
     for _ in 0..2 {
         cluster.nodes[0].kill_coordinator();
         cluster.nodes[0].start().unwrap();
-        cluster.explain(cluster.wait_healthy(PATIENCE).await).unwrap();
+        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
         // The daemon has now saved what it read from the store.
-        cluster.wait_log(&cluster.nodes[0], "no action. I am (n1), the leader", PATIENCE).await.unwrap();
+        cluster.wait_log(&cluster.nodes[0], "no action. I am (n1), the leader", TIMEOUT).await.unwrap();
     }
     assert_eq!(cluster.nodes[0].postmaster(), postmaster, "{}", cluster.report());
     assert_eq!(cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap().created, key);

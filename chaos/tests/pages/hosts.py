@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 
-PATIENCE = 240
+TIMEOUT = 240
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # A host begins without the services, databases and users' files of this machine.
 EMPTY = """etc/systemd/system etc/postgresql etc/matriarch root home
@@ -22,12 +22,12 @@ class Failed(Exception):
 
 
 def call(*command):
-    subprocess.run([str(word) for word in command], check=True, timeout=PATIENCE)
+    subprocess.run([str(word) for word in command], check=True, timeout=TIMEOUT)
 
 
 def until(what, probe):
     """Waits until `probe` returns something. A command that fails counts as "not yet"."""
-    end, last = time.monotonic() + PATIENCE, None
+    end, last = time.monotonic() + TIMEOUT, None
     while time.monotonic() < end:
         try:
             if found := probe():
@@ -35,7 +35,7 @@ def until(what, probe):
         except Failed as error:
             last = error
         time.sleep(0.3)
-    raise Failed(f"waited {PATIENCE} s for {what}, in vain\n{last or ''}")
+    raise Failed(f"waited {TIMEOUT} s for {what}, in vain\n{last or ''}")
 
 
 def own_cgroups():
@@ -108,7 +108,7 @@ class Host:
             if isinstance(typed, str):
                 with contextlib.suppress(BrokenPipeError), process.stdin:
                     process.stdin.write(typed)
-            end, answered = time.monotonic() + PATIENCE, 0
+            end, answered = time.monotonic() + TIMEOUT, 0
             while process.poll() is None and time.monotonic() < end:
                 time.sleep(0.02)
                 printed = pathlib.Path(out.name).read_text(errors="replace")

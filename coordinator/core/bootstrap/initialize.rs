@@ -3,7 +3,7 @@
 
 use dcs::{ClusterView, Initialize, Timeline};
 
-use crate::bootstrap::{clean_up, found};
+use crate::bootstrap::{clean_up, take_first_lease};
 use crate::decision::Decision;
 use crate::memory::Memory;
 use crate::observation::Observation;
@@ -42,7 +42,7 @@ pub fn decide(
         }
         // `initialize` stays empty until the new cluster takes writes, so that a failed bootstrap
         // can delete it.
-        _ if memory.bootstrap.running => Some(found(seen, memory.clone(), view)),
+        _ if memory.bootstrap.running => Some(take_first_lease(seen, memory.clone(), view)),
         // The last leader may write it, even if it is a standby now. In a standby cluster every
         // server is a standby.
         _ if !was_standby(seen, control)
@@ -55,7 +55,7 @@ pub fn decide(
         // writes it again (F73).
         _ if memory.bootstrap.cluster_exists || memory.store.known.timeline > Timeline(0) => {
             match seen.postgres.process {
-                _ if is_named(seen, view) => write(),
+                _ if is_named_candidate(seen, view) => write(),
                 // Let it start as a standby. Then it reports its WAL position, which helps the operator
                 // to choose a leader.
                 ProcessState::Gone => None,
@@ -69,7 +69,7 @@ pub fn decide(
 }
 
 /// Returns true if an operator requested a failover to this node, without naming the old leader.
-fn is_named(seen: &Observation, view: &ClusterView) -> bool {
+fn is_named_candidate(seen: &Observation, view: &ClusterView) -> bool {
     view.failover.as_ref().is_some_and(|asked| {
         asked.value.leader.is_none() && asked.value.candidate.as_deref() == Some(seen.me.name.as_str())
     })

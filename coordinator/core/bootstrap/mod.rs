@@ -12,7 +12,7 @@ use dcs::{ClusterView, Initialize, Member};
 use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{BootstrapPermission, LeaderKeyState, Observation, PeerReply};
-use crate::peers::{STALE, ask, unanswered};
+use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
 use crate::postgres::{ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -26,15 +26,15 @@ use crate::{step_down, timeline};
 const RETURN_AGAIN: Duration = Duration::from_secs(30);
 
 /// There is no leader and no local data: creates the cluster, restores a backup, or waits.
-pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
-    let failed =
-        memory.failed(|task| matches!(task, Task::Initdb | Task::CloneRemote | Task::FirstStart { .. }));
+pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
+    let failed = memory
+        .last_failure(|task| matches!(task, Task::Initdb | Task::CloneRemote | Task::FirstStart { .. }));
     if let Some(failure) = failed {
         let because = Reason::BootstrapFailed(failure.what.clone());
         return Decision::act(seen, memory, because, [Step::GiveUpInitialize, Step::Exit { code: 1 }]);
     }
     match view.initialize {
-        Initialize::Done(_) if seen.me.restores => restore(seen, memory, view),
+        Initialize::Done(_) if seen.me.restores => create_replica_from_backup(seen, memory, view),
         Initialize::Done(_) | Initialize::Invalid => Decision::wait(seen, memory, Reason::NothingToOffer),
         // This node may have created the key before a restart. Then only this node can delete it.
         Initialize::Running => match memory.bootstrap.claim_deleted_at.map(|at| at + RETURN_AGAIN) {
@@ -52,10 +52,10 @@ pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Dec
         }
         Initialize::Absent if seen.me.may_lead() && seen.me.bootstrap == BootstrapPermission::Initdb => {
             if let Some(member_with_data) = member_with_data(seen, &memory, view) {
-                let asked = ask(seen, unanswered(seen, view, seen.now - STALE));
+                let asked = ask(seen, without_recent_answer(seen, view, seen.now - MAX_ANSWER_AGE));
                 memory.bootstrap.member_with_data = Some(member_with_data.clone());
                 return Decision::act(seen, memory, Reason::DataElsewhere(member_with_data), asked)
-                    .wake_by(seen.now + STALE);
+                    .wake_by(seen.now + MAX_ANSWER_AGE);
             }
             let (because, task) = match seen.settings.standby_cluster {
                 Some(_) => (Reason::CreateStandby, Task::CloneRemote),
@@ -72,12 +72,12 @@ pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Dec
 
 /// Finishes the bootstrap: takes the lease with the new data, which no client has used yet. If
 /// another member already has data of a cluster, discards the new data instead.
-pub fn found(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
+pub fn take_first_lease(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
     if view.revision <= memory.bootstrap.claim_revision {
         // This view is too old to show members that registered at the same time.
         return Decision::wait(seen, memory, Reason::FoundCluster);
     }
-    let open = unanswered(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
+    let open = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
     if !open.is_empty() {
         return Decision::act(seen, memory, Reason::AskOthers, ask(seen, open));
     }
@@ -85,7 +85,7 @@ pub fn found(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Deci
         (memory.bootstrap.member_with_data, memory.bootstrap.running) = (Some(member_with_data), false);
         return clean_up(seen, memory);
     }
-    let steps = [Step::RestoreConfig, timeline::acquire(seen, &memory)];
+    let steps = [Step::RestoreConfig, timeline::acquire_step(seen, &memory)];
     Decision::act(seen, memory, Reason::FoundCluster, steps)
 }
 
@@ -111,11 +111,11 @@ fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> 
 
 /// The cluster exists but has no leader: creates a replica with the operator's method (P198). An
 /// election later compares its WAL position like that of any replica.
-fn restore(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
-    if is_vouched_for(seen, view) {
+fn create_replica_from_backup(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
+    if is_known_source(seen, view) {
         return Decision::wait(seen, memory, Reason::NothingToOffer);
     }
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Restore)) {
+    if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restore)) {
         let (again, because) = (failure.again, Reason::RestoreFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
     }
@@ -125,7 +125,7 @@ fn restore(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
 /// Moves the data of this node's unfinished bootstrap to the quarantine, and deletes its
 /// `initialize` key.
 pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
-    let because = match memory.failed(|task| matches!(task, Task::Initdb | Task::FirstStart { .. })) {
+    let because = match memory.last_failure(|task| matches!(task, Task::Initdb | Task::FirstStart { .. })) {
         Some(failure) => Reason::BootstrapFailed(failure.what.clone()),
         None => memory
             .bootstrap
@@ -136,11 +136,11 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
     if seen.postgres.process != ProcessState::Gone {
         return step_down::stop(seen, memory, because, StopMode::Immediate);
     }
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Retire { .. })) {
+    if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Retire { .. })) {
         let (again, because) = (failure.again, Reason::BootstrapFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
     }
-    let leader = match seen.standing_of_key() {
+    let leader = match seen.state_of_key() {
         LeaderKeyState::HeldBy(leader) => Some(leader),
         _ => None,
     };
@@ -152,19 +152,20 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
 pub fn clone(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
     let view = seen.view();
     if seen.postgres.process != ProcessState::Gone {
-        if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::KillRemnants)) {
+        if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::KillRemnants))
+        {
             let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
             return Decision::wait(seen, memory, because).wake_by(again);
         }
         let steps = [Step::Begin(Task::KillRemnants)];
         return Decision::act(seen, memory, Reason::NeedClone(leader.clone()), steps);
     }
-    if !is_source(&view, leader) || !matches!(view.initialize, Initialize::Done(_)) {
+    if !can_be_cloned(&view, leader) || !matches!(view.initialize, Initialize::Done(_)) {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     }
-    let (from, plain) = source(seen, &memory, &view, leader);
+    let (from, plain) = clone_source(seen, &memory, &view, leader);
     let task = Task::Clone { from, plain };
-    if let Some(failure) = memory.waits_for(seen.now, &task) {
+    if let Some(failure) = memory.same_failure_in_backoff(seen.now, &task) {
         let (again, because) = (failure.again, Reason::RejoinFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
     }
@@ -181,10 +182,10 @@ pub fn reclone(
     because: Reason,
 ) -> Decision {
     let view = seen.view();
-    if !is_source(&view, leader) || !matches!(view.initialize, Initialize::Done(_)) {
+    if !can_be_cloned(&view, leader) || !matches!(view.initialize, Initialize::Done(_)) {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     }
-    let (from, plain) = source(seen, &memory, &view, leader);
+    let (from, plain) = clone_source(seen, &memory, &view, leader);
     let entry = match &memory.intent {
         Some(StopIntent::Reinitialize { entry, .. }) => entry.clone(),
         _ => None,
@@ -195,11 +196,16 @@ pub fn reclone(
 
 /// Returns the member to clone. The flag is true if only `pg_basebackup` may be used, not the
 /// operator's methods.
-fn source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &NodeName) -> (NodeName, bool) {
+fn clone_source(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    leader: &NodeName,
+) -> (NodeName, bool) {
     // An operator who asks for a copy of the leader gets one from its server, not from a backup
     // (P197).
     let asked = matches!(memory.intent, Some(StopIntent::Reinitialize { from_leader: true, .. }));
-    match asked || is_vouched_for(seen, view) {
+    match asked || is_known_source(seen, view) {
         true => (leader.clone(), true),
         false => (preferred_source(seen, view, leader), false),
     }
@@ -207,11 +213,12 @@ fn source(seen: &Observation, memory: &Memory, view: &ClusterView, leader: &Node
 
 /// Returns true if the `sync` record says that this node has every commit. Then it must not be
 /// restored from an older backup (F140).
-fn is_vouched_for(seen: &Observation, view: &ClusterView) -> bool {
-    candidate::record(seen, view).is_some_and(|record| candidate::names(record, seen.me.name.as_str()))
+fn is_known_source(seen: &Observation, view: &ClusterView) -> bool {
+    candidate::sync_record(seen, view)
+        .is_some_and(|record| candidate::is_in_record(record, seen.me.name.as_str()))
 }
 
-fn is_source(view: &ClusterView, name: &NodeName) -> bool {
+fn can_be_cloned(view: &ClusterView, name: &NodeName) -> bool {
     view.members.get(name).is_some_and(|member| member.state == "running" && member.conn_url.is_some())
 }
 
@@ -222,6 +229,6 @@ fn preferred_source(seen: &Observation, view: &ClusterView, leader: &NodeName) -
         .filter(|(name, member)| {
             *name != leader && **name != seen.me.name && is_true(member.tags.get("clonefrom"))
         })
-        .find(|(name, _)| is_source(view, name))
+        .find(|(name, _)| can_be_cloned(view, name))
         .map_or_else(|| leader.clone(), |(name, _)| name.clone())
 }

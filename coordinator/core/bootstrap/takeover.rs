@@ -17,7 +17,7 @@ use crate::step::Step;
 use crate::system_id;
 
 /// How soon the obstacle is checked again.
-const AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits while this node cannot lead with the server. Returns `None` when there is no obstacle
 /// left.
@@ -48,7 +48,7 @@ fn obstacle(seen: &Observation) -> Option<String> {
     if !seen.store.reachable || seen.store.view.is_none() {
         return Some("the store does not answer".to_owned());
     }
-    if let Some(why) = seen.me.withheld.first() {
+    if let Some(why) = seen.me.leader_obstacles.first() {
         return Some(format!("this node may not lead: {why}"));
     }
     if seen.may_write() && seen.settings.standby_cluster.is_some() {
@@ -58,7 +58,7 @@ fn obstacle(seen: &Observation) -> Option<String> {
                 .to_owned(),
         );
     }
-    match seen.standing_of_key() {
+    match seen.state_of_key() {
         LeaderKeyState::HeldBy(name) if seen.may_write() => Some(format!(
             "{name} leads this cluster, and this server takes writes of its own: correct scope, namespace or the store if it is to \
              lead; stop it if it is to become a copy of {name}'s"
@@ -72,20 +72,20 @@ fn wait(seen: &Observation, memory: &Memory, because: Reason) -> Decision {
     let told =
         seen.requests.open.iter().map(|request| Step::Answer(request.id, RequestReply::Refused(why.clone())));
     let told: Vec<Step> = told.collect();
-    Decision::act(seen, memory.clone(), because, told).wake_by(seen.now + AGAIN)
+    Decision::act(seen, memory.clone(), because, told).wake_by(seen.now + RECHECK_INTERVAL)
 }
 
 /// Replaces any decision that would stop, restart or change such a server. Only writes to the store
 /// are allowed.
 pub fn protect_running_server(seen: &Observation, before: Option<Memory>, decision: Decision) -> Decision {
-    let Some(before) = before.filter(|_| !decision.steps.iter().all(spares_the_server)) else {
+    let Some(before) = before.filter(|_| !decision.steps.iter().all(keeps_server_running)) else {
         return decision;
     };
     let why = format!("it would be stopped or changed ({})", decision.because);
     wait(seen, &before, Reason::NotTakenOver(why))
 }
 
-fn spares_the_server(step: &Step) -> bool {
+fn keeps_server_running(step: &Step) -> bool {
     !matches!(
         step,
         Step::Begin(_)
@@ -93,8 +93,8 @@ fn spares_the_server(step: &Step) -> bool {
             | Step::Fence(_)
             | Step::Follow(_)
             | Step::Slots(_)
-            | Step::SetNames(_)
-            | Step::Evict(_)
-            | Step::SeekConsent(_)
+            | Step::SetStandbyNames(_)
+            | Step::TerminateWalSenders(_)
+            | Step::CheckReinit(_)
     )
 }

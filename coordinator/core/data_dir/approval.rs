@@ -51,7 +51,7 @@ impl ProtectedAction {
 
     /// Returns the word for this action on the command line.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn command_name(self) -> &'static str {
         match self {
             Self::Retire => "retire",
             Self::Restore => "restore",
@@ -260,7 +260,7 @@ impl fmt::Display for ApprovalDenial {
 ///
 /// # Errors
 /// The first missing condition.
-pub fn judge(
+pub fn check_approval(
     request: &ApprovalRequest,
     approval: Option<&Approval>,
     now: &Clocks,
@@ -271,7 +271,7 @@ pub fn judge(
     if request.spent {
         return Err(ApprovalDenial::Spent);
     }
-    in_time(request, now)?;
+    check_deadlines(request, now)?;
     if request.level == ApprovalLevel::Auto {
         return Ok(());
     }
@@ -317,15 +317,15 @@ pub fn judge(
     Ok(())
 }
 
-fn in_time(request: &ApprovalRequest, now: &Clocks) -> Result<(), ApprovalDenial> {
-    lasts(&request.asked, request.lasts, now)
+fn check_deadlines(request: &ApprovalRequest, now: &Clocks) -> Result<(), ApprovalDenial> {
+    check_not_expired(&request.asked, request.lasts, now)
 }
 
 /// Checks if a time span has not ended. Both clocks must agree, and neither may have gone back.
 ///
 /// # Errors
 /// Why it has ended, or why this is unknown.
-pub fn lasts(since: &Clocks, span: Duration, now: &Clocks) -> Result<(), ApprovalDenial> {
+pub fn check_not_expired(since: &Clocks, span: Duration, now: &Clocks) -> Result<(), ApprovalDenial> {
     if now.boot != since.boot {
         return Err(ApprovalDenial::Restarted);
     }

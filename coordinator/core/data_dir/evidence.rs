@@ -12,7 +12,7 @@ use crate::data_dir::refusal::RemovalRefusal;
 use crate::task::RemovalReason;
 
 /// Maximum age of a piece of evidence when it is used.
-pub const FRESH: Duration = Duration::from_secs(30);
+pub const MAX_EVIDENCE_AGE: Duration = Duration::from_secs(30);
 
 /// All evidence about one data directory and the reason to move it to the quarantine.
 #[derive(Debug, Clone, PartialEq)]
@@ -175,12 +175,12 @@ pub struct RemovalSettings {
     pub loss_agreed: bool,
 }
 
-pub fn fresh(evidence: &Evidence, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
-    is_fresh(evidence.now, at, what)
+pub fn check_age(evidence: &Evidence, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
+    check_fresh(evidence.now, at, what)
 }
 
-pub fn is_fresh(now: Moment, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
-    if at > now || now.since(at) > FRESH {
+pub fn check_fresh(now: Moment, at: Moment, what: &'static str) -> Result<(), RemovalRefusal> {
+    if at > now || now.since(at) > MAX_EVIDENCE_AGE {
         return Err(RemovalRefusal::Stale(what));
     }
     Ok(())
@@ -259,9 +259,9 @@ pub fn has_confirmed_leader(
     now: Moment,
 ) -> Result<(), RemovalRefusal> {
     let Some(found) = found else { return Err(RemovalRefusal::LeaderUnknown) };
-    is_fresh(now, found.at, "the look at who leads")?;
+    check_fresh(now, found.at, "the look at who leads")?;
     let Some(answer) = found.answer else { return Err(RemovalRefusal::LeaderSilent(found.leader.clone())) };
-    is_fresh(now, answer.at, "the leader's answer")?;
+    check_fresh(now, answer.at, "the leader's answer")?;
     if !answer.leads {
         return Err(RemovalRefusal::LeaderReadOnly(found.leader.clone()));
     }

@@ -15,62 +15,63 @@ mod tests;
 
 use dcs::Initialize;
 
-use crate::data_dir::evidence::{fresh, has_confirmed_leader, holds_cluster_lock};
+use crate::data_dir::evidence::{check_age, has_confirmed_leader, holds_cluster_lock};
 use crate::task::RemovalReason;
 pub use evidence::{
-    ClusterLockState, CommitGuarantee, DataDirEvidence, DataDirUsage, Evidence, FRESH, LeaderAnswer,
-    LeaderEvidence, LeaderTimelines, PathKind, RegisteredCluster, RemovalSettings, SpaceEvidence,
+    ClusterLockState, CommitGuarantee, DataDirEvidence, DataDirUsage, Evidence, LeaderAnswer, LeaderEvidence,
+    LeaderTimelines, MAX_EVIDENCE_AGE, PathKind, RegisteredCluster, RemovalSettings, SpaceEvidence,
     VerifiedCopy, WalEvidence,
 };
-pub use other_copies::{BackupCopy, Copies, MemberCopy, remain};
+pub use other_copies::{BackupCopy, Copies, MemberCopy, check_remaining};
 pub use purge::{
-    PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, judge_purge, judge_restore, weigh,
+    PurgeAuthorization, PurgeEntry, PurgeEvidence, PurgeObstacle, check_purge, check_restore,
+    required_approval,
 };
 pub use refusal::RemovalRefusal;
 pub use unreplicated::UnreplicatedWal;
 
 /// Checks if the directory may be moved to the quarantine. Returns the first missing proof.
-pub fn judge(evidence: &Evidence) -> Result<(), RemovalRefusal> {
-    right_directory(evidence)?;
-    is_unused(evidence)?;
-    permitted(evidence)?;
+pub fn check_removal(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+    check_directory(evidence)?;
+    check_unused(evidence)?;
+    check_permission(evidence)?;
     if evidence.permission.removal_reason == RemovalReason::UnfinishedBootstrap {
         // An unfinished bootstrap has served no clients, so it holds no acknowledged commits. If
         // the cluster never existed, it has no leader.
-        never_served(evidence)?;
+        check_never_served(evidence)?;
         if evidence.leadership.is_none() && evidence.copy.is_none() {
             return Ok(());
         }
-        has_other_leader(evidence)?;
-        return copy_belongs(evidence);
+        check_other_leader(evidence)?;
+        return check_new_copy(evidence);
     }
     if evidence.permission.removal_reason == RemovalReason::PointInTime {
         // The directory stays whole in the quarantine. What replaces it becomes the history of the
         // cluster, so only its leader may do this.
-        leads_itself(evidence)?;
-        free_space::fits(evidence)?;
+        check_own_leadership(evidence)?;
+        free_space::check_space(evidence)?;
         return holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now);
     }
-    has_other_leader(evidence)?;
-    copy_belongs(evidence)?;
+    check_other_leader(evidence)?;
+    check_new_copy(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
-    free_space::fits(evidence)?;
+    free_space::check_space(evidence)?;
     holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Checks if a repair may overwrite WAL that only this directory has, after a copy was made.
 /// Nothing is moved, so only the proofs about the leader, the WAL and the lock are needed.
-pub fn judge_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
-    has_other_leader(evidence)?;
+pub fn check_repair(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+    check_other_leader(evidence)?;
     unreplicated::promise_is_kept(evidence)?;
     holds_cluster_lock(evidence.cluster_lock.as_ref(), evidence.now)
 }
 
 /// Proof 1: it is the configured directory, it belongs to Postgres, and it was not exchanged since
 /// the decision.
-fn right_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let directory = &evidence.directory;
-    fresh(evidence, directory.at, "the look at the directory")?;
+    check_age(evidence, directory.at, "the look at the directory")?;
     match directory.kind {
         PathKind::Directory => {}
         PathKind::Relative => return Err(RemovalRefusal::RelativePath),
@@ -78,7 +79,7 @@ fn right_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
         PathKind::Other => return Err(RemovalRefusal::NoDirectory),
     }
     if directory.precious {
-        return Err(RemovalRefusal::Precious);
+        return Err(RemovalRefusal::SystemDirectory);
     }
     if directory.identity.is_none() || directory.identity_when_decided != directory.identity {
         return Err(RemovalRefusal::Exchanged);
@@ -101,10 +102,10 @@ fn right_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 }
 
 /// Proof 2: no Postgres process is left, and no other daemon uses the directory.
-fn is_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let usage = &evidence.usage;
     let Some(seen) = usage.nobody_seen else { return Err(RemovalRefusal::InUse) };
-    fresh(evidence, seen, "the proof that Postgres has stopped")?;
+    check_age(evidence, seen, "the proof that Postgres has stopped")?;
     if usage.pid_file_alive {
         return Err(RemovalRefusal::PidFileAlive);
     }
@@ -116,7 +117,7 @@ fn is_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 
 /// Proof 3: another member of this cluster is the leader, answers and takes writes. It remained the
 /// leader during the check.
-fn has_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let found = evidence.leadership.as_ref();
     if found.is_some_and(|found| found.leader == found.me) {
         return Err(RemovalRefusal::IamLeader);
@@ -126,7 +127,7 @@ fn has_other_leader(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 
 /// Proof 3, for a restore of the cluster: this node is the leader, and took writes until it was
 /// stopped for this.
-fn leads_itself(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_own_leadership(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let found = evidence.leadership.as_ref();
     if found.is_some_and(|found| found.leader != found.me) {
         return Err(RemovalRefusal::LeaderChanged);
@@ -135,7 +136,7 @@ fn leads_itself(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 }
 
 /// Proof 4, for the replacement: it is a copy of this cluster, on the leader's history.
-fn copy_belongs(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_new_copy(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let Some(copy) = &evidence.copy else { return Ok(()) };
     if !copy.is_near {
         return Err(RemovalRefusal::CopyElsewhere);
@@ -152,12 +153,12 @@ fn copy_belongs(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 
 /// For an unfinished bootstrap: checks that the store does not know the cluster by this directory's
 /// identifier. If another member leads, the directory belongs to a new replica.
-fn never_served(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_never_served(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     if evidence.leadership.is_some() {
         return Ok(());
     }
     let Some(found) = evidence.registered else { return Err(RemovalRefusal::StoreSilent) };
-    fresh(evidence, found.at, "the look at what the store knows")?;
+    check_age(evidence, found.at, "the look at what the store knows")?;
     match found.initialize {
         Initialize::Invalid => Err(RemovalRefusal::StoreSilent),
         Initialize::Done(id) if evidence.directory.system_id.is_none_or(|own| own == id) => {
@@ -168,7 +169,7 @@ fn never_served(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 }
 
 /// Proof 7: the settings and the operator allow the move.
-fn permitted(evidence: &Evidence) -> Result<(), RemovalRefusal> {
+fn check_permission(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let permission = &evidence.permission;
     if permission.protected {
         return Err(RemovalRefusal::Protected);

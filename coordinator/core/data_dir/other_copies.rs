@@ -7,7 +7,7 @@ use core::time::Duration;
 use config::NodeName;
 use dcs::{Lsn, Moment, SystemId, Timeline};
 
-use crate::data_dir::evidence::FRESH;
+use crate::data_dir::evidence::MAX_EVIDENCE_AGE;
 use crate::data_dir::refusal::RemovalRefusal;
 
 /// The copies of a directory's WAL.
@@ -61,8 +61,8 @@ pub struct BackupCopy {
 }
 
 /// Checks that enough verified copies remain.
-pub fn remain(copies: &Copies) -> Result<(), RemovalRefusal> {
-    let members = copies.members.iter().filter(|member| counts(copies, member)).count();
+pub fn check_remaining(copies: &Copies) -> Result<(), RemovalRefusal> {
+    let members = copies.members.iter().filter(|member| is_usable_copy(copies, member)).count();
     let backup = copies.backup.is_some_and(|backup| is_verified(copies, &backup));
     let left = u32::try_from(members + usize::from(backup)).unwrap_or(u32::MAX);
     if left < copies.wanted.max(1) {
@@ -71,8 +71,8 @@ pub fn remain(copies: &Copies) -> Result<(), RemovalRefusal> {
     Ok(())
 }
 
-fn counts(copies: &Copies, member: &MemberCopy) -> bool {
-    let recent = member.at <= copies.now && copies.now.since(member.at) <= FRESH;
+fn is_usable_copy(copies: &Copies, member: &MemberCopy) -> bool {
+    let recent = member.at <= copies.now && copies.now.since(member.at) <= MAX_EVIDENCE_AGE;
     recent
         && member.is_current
         && member.system_id == copies.cluster
@@ -134,30 +134,30 @@ mod tests {
 
     #[test]
     fn each_copy_must_count_by_itself() {
-        assert_eq!(remain(&enough()), Ok(()));
+        assert_eq!(check_remaining(&enough()), Ok(()));
         let short = Err(RemovalRefusal::TooFewCopies { left: 1, wanted: 2 });
-        assert_eq!(remain(&second(|m| m.is_current = false)), short);
-        assert_eq!(remain(&second(|m| m.system_id = SystemId(8))), short);
-        assert_eq!(remain(&second(|m| m.at = Moment(60_000_000_000))), short);
-        assert_eq!(remain(&second(|m| m.at = Moment(200_000_000_000))), short);
-        assert_eq!(remain(&second(|m| m.timeline = Timeline(2))), short);
-        assert_eq!(remain(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(499)))), short);
-        assert_eq!(remain(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(500)))), Ok(()));
+        assert_eq!(check_remaining(&second(|m| m.is_current = false)), short);
+        assert_eq!(check_remaining(&second(|m| m.system_id = SystemId(8))), short);
+        assert_eq!(check_remaining(&second(|m| m.at = Moment(60_000_000_000))), short);
+        assert_eq!(check_remaining(&second(|m| m.at = Moment(200_000_000_000))), short);
+        assert_eq!(check_remaining(&second(|m| m.timeline = Timeline(2))), short);
+        assert_eq!(check_remaining(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(499)))), short);
+        assert_eq!(check_remaining(&second(|m| (m.timeline, m.flushed) = (Timeline(1), Lsn(500)))), Ok(()));
         let needs = |needs| Copies { needs, ..enough() };
         let none = Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 2 });
         // One byte past the position where the leader left, and a timeline that it never had: no
         // copy has these.
-        assert_eq!(remain(&needs((Timeline(1), Lsn(501)))), none);
-        assert_eq!(remain(&needs((Timeline(2), Lsn(1)))), none);
-        assert_eq!(remain(&needs((Timeline(3), Lsn(900)))), Ok(()));
-        assert_eq!(remain(&needs((Timeline(3), Lsn(901)))), none);
+        assert_eq!(check_remaining(&needs((Timeline(1), Lsn(501)))), none);
+        assert_eq!(check_remaining(&needs((Timeline(2), Lsn(1)))), none);
+        assert_eq!(check_remaining(&needs((Timeline(3), Lsn(900)))), Ok(()));
+        assert_eq!(check_remaining(&needs((Timeline(3), Lsn(901)))), none);
         assert_eq!(
-            remain(&Copies { wanted: 3, ..enough() }),
+            check_remaining(&Copies { wanted: 3, ..enough() }),
             Err(RemovalRefusal::TooFewCopies { left: 2, wanted: 3 })
         );
         // The setting 0 still requires one copy.
         let nobody = Copies { wanted: 0, members: alloc::vec![], ..enough() };
-        assert_eq!(remain(&nobody), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 1 }));
+        assert_eq!(check_remaining(&nobody), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 1 }));
     }
 
     #[test]
@@ -168,10 +168,10 @@ mod tests {
             reaches: (Timeline(3), Lsn(600)),
         };
         let with = |backup| Copies { members: alloc::vec![member("n1")], backup: Some(backup), ..enough() };
-        assert_eq!(remain(&with(trial)), Ok(()));
+        assert_eq!(check_remaining(&with(trial)), Ok(()));
         let short = Err(RemovalRefusal::TooFewCopies { left: 1, wanted: 2 });
-        assert_eq!(remain(&with(BackupCopy { age: Duration::from_secs(3601), ..trial })), short);
-        assert_eq!(remain(&with(BackupCopy { system_id: SystemId(8), ..trial })), short);
-        assert_eq!(remain(&with(BackupCopy { reaches: (Timeline(1), Lsn(499)), ..trial })), short);
+        assert_eq!(check_remaining(&with(BackupCopy { age: Duration::from_secs(3601), ..trial })), short);
+        assert_eq!(check_remaining(&with(BackupCopy { system_id: SystemId(8), ..trial })), short);
+        assert_eq!(check_remaining(&with(BackupCopy { reaches: (Timeline(1), Lsn(499)), ..trial })), short);
     }
 }

@@ -10,7 +10,7 @@ use dcs::{Lsn, Moment, SystemId, Timeline};
 
 use crate::data_dir::approval::ApprovalLevel;
 use crate::data_dir::evidence::{
-    ClusterLockState, LeaderEvidence, WalEvidence, has_confirmed_leader, holds_cluster_lock, is_fresh,
+    ClusterLockState, LeaderEvidence, WalEvidence, check_fresh, has_confirmed_leader, holds_cluster_lock,
 };
 use crate::data_dir::other_copies;
 use crate::data_dir::other_copies::{BackupCopy, Copies, MemberCopy};
@@ -112,8 +112,8 @@ impl From<RemovalRefusal> for PurgeObstacle {
 }
 
 /// Checks if the entry may be deleted now. Returns the first missing proof.
-pub fn judge_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
-    let fork = prove(purge)?;
+pub fn check_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
+    let fork = check_evidence(purge)?;
     holds_cluster_lock(purge.cluster_lock.as_ref(), purge.now)?;
     match (fork, purge.leave) {
         (_, PurgeAuthorization::TwoPeople) | (None, PurgeAuthorization::OnePerson) => Ok(()),
@@ -130,13 +130,13 @@ pub fn judge_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
 
 /// Checks if the entry may replace the data directory. The present directory needs its own proofs.
 /// WAL that only the entry has is compared with the leader's history when the node rejoins.
-pub fn judge_restore(
+pub fn check_restore(
     entry: &PurgeEntry,
     is_apart: bool,
     cluster: Option<SystemId>,
     now: Moment,
 ) -> Result<(), PurgeObstacle> {
-    let own = lies_there(entry, now)?;
+    let own = check_entry(entry, now)?;
     if is_apart {
         return Err(PurgeObstacle::Apart);
     }
@@ -149,8 +149,8 @@ pub fn judge_restore(
 
 /// Returns who must agree to the deletion. Does not need the cluster-wide lock, which is taken only
 /// for the deletion.
-pub fn weigh(purge: &PurgeEvidence) -> Result<ApprovalLevel, PurgeObstacle> {
-    Ok(if prove(purge)?.is_some() { ApprovalLevel::TwoPerson } else { ApprovalLevel::Confirm })
+pub fn required_approval(purge: &PurgeEvidence) -> Result<ApprovalLevel, PurgeObstacle> {
+    Ok(if check_evidence(purge)?.is_some() { ApprovalLevel::TwoPerson } else { ApprovalLevel::Confirm })
 }
 
 /// The position where an entry with WAL of its own left the leader's history.
@@ -160,8 +160,8 @@ struct Fork {
 
 /// Checks that the entry exists, is complete, was not exchanged and is not in use. Returns its
 /// system identifier.
-fn lies_there(entry: &PurgeEntry, now: Moment) -> Result<SystemId, PurgeObstacle> {
-    is_fresh(now, entry.at, "the look at the entry")?;
+fn check_entry(entry: &PurgeEntry, now: Moment) -> Result<SystemId, PurgeObstacle> {
+    check_fresh(now, entry.at, "the look at the entry")?;
     if !entry.is_whole {
         return Err(PurgeObstacle::NotWhole);
     }
@@ -179,14 +179,14 @@ fn lies_there(entry: &PurgeEntry, now: Moment) -> Result<SystemId, PurgeObstacle
 
 /// Checks all proofs except the lock and the approval. Returns where the entry left the leader's
 /// history, or `None` if it is covered.
-fn prove(purge: &PurgeEvidence) -> Result<Option<Fork>, PurgeObstacle> {
-    let cluster = lies_there(&purge.entry, purge.now)?;
+fn check_evidence(purge: &PurgeEvidence) -> Result<Option<Fork>, PurgeObstacle> {
+    let cluster = check_entry(&purge.entry, purge.now)?;
     if purge.protected {
         return Err(RemovalRefusal::Protected.into());
     }
     has_confirmed_leader(purge.leadership.as_ref(), Some(cluster), purge.now)?;
     let (needs, leaders, fork) = compare(purge)?;
-    other_copies::remain(&Copies {
+    other_copies::check_remaining(&Copies {
         now: purge.now,
         wanted: purge.min_copies,
         max_backup_age: purge.max_backup_age,
@@ -204,14 +204,14 @@ type PurgeComparison = ((Timeline, Lsn), Vec<(Timeline, Lsn)>, Option<Fork>);
 
 fn compare(purge: &PurgeEvidence) -> Result<PurgeComparison, RemovalRefusal> {
     let content = purge.content.as_ref().ok_or(RemovalRefusal::HistoryUnknown)?;
-    is_fresh(purge.now, content.at, "the check of its content")?;
+    check_fresh(purge.now, content.at, "the check of its content")?;
     let leader = purge.leadership.as_ref().map(|found| &found.leader);
     let found = content.leaders.as_ref().filter(|found| Some(&found.member) == leader);
     let found = found.ok_or(RemovalRefusal::HistoryUnknown)?;
-    is_fresh(purge.now, found.at, "the leader's history")?;
+    check_fresh(purge.now, found.at, "the leader's history")?;
     let mut leaders = found.switches.clone();
     leaders.push((found.timeline, Lsn(u64::MAX)));
-    let fork = match (content.end, content.unique().ok_or(RemovalRefusal::HistoryUnknown)?) {
+    let fork = match (content.end, content.unreplicated_wal().ok_or(RemovalRefusal::HistoryUnknown)?) {
         (Some(end), UnreplicatedWal::Nothing) => return Ok(((content.timeline, end), leaders, None)),
         // The end of its WAL is unknown, so other copies may lack some of it.
         (None, UnreplicatedWal::Nothing) => None,
@@ -226,7 +226,7 @@ fn compare(purge: &PurgeEvidence) -> Result<PurgeComparison, RemovalRefusal> {
 impl PurgeObstacle {
     /// Returns what the operator can do.
     #[must_use]
-    pub fn remedy(&self) -> &'static str {
+    pub fn advice(&self) -> &'static str {
         match self {
             Self::Proof(
                 RemovalRefusal::LockOfAnother(_) | RemovalRefusal::LockExpired | RemovalRefusal::NoLock,
@@ -238,7 +238,7 @@ impl PurgeObstacle {
             Self::Proof(RemovalRefusal::UnreadableControl) => {
                 "check it, and remove it by hand if you do not need its data"
             }
-            Self::Proof(refusal) => refusal.remedy(),
+            Self::Proof(refusal) => refusal.advice(),
             Self::NotWhole => "see what it is with matriarchctl quarantine show",
             Self::Exchanged => "check the entry, and repeat the request",
             Self::InUse => "stop that process",
@@ -268,7 +268,7 @@ impl fmt::Display for PurgeObstacle {
             Self::Apart => f.write_str("it has parts elsewhere whose place is not known, or taken"),
             Self::Young => f.write_str("it has not been kept for matriarch.quarantine_retention"),
         }?;
-        write!(f, "; {}", self.remedy())
+        write!(f, "; {}", self.advice())
     }
 }
 

@@ -17,7 +17,7 @@ pub enum RemovalRefusal {
     /// Proof 1: there is no directory.
     NoDirectory,
     /// Proof 1: the path is the root, a home directory or a system directory.
-    Precious,
+    SystemDirectory,
     /// Proof 1: the directory was exchanged since the decision.
     Exchanged,
     /// Proof 1: no `PG_VERSION`.
@@ -76,9 +76,9 @@ pub enum RemovalRefusal {
         end: Option<Lsn>,
     },
     /// Proof 6: the size or the free space is unknown.
-    RoomUnknown,
+    SpaceUnknown,
     /// Proof 6: too little free space for the copy.
-    NoRoom {
+    NoSpace {
         /// Bytes that the copy needs, including `matriarch.min_free_space`.
         needed: u64,
         /// Free bytes.
@@ -105,9 +105,11 @@ pub enum RemovalRefusal {
 impl RemovalRefusal {
     /// Returns the number of the missing proof (data-directory, "What must be proven").
     #[must_use]
-    pub fn proof(&self) -> u8 {
+    pub fn proof_number(&self) -> u8 {
         match self {
-            Self::RelativePath | Self::Link | Self::NoDirectory | Self::Precious | Self::Exchanged => 1,
+            Self::RelativePath | Self::Link | Self::NoDirectory | Self::SystemDirectory | Self::Exchanged => {
+                1
+            }
             Self::NotPostgres
             | Self::UnreadableControl
             | Self::UnknownFiles(_)
@@ -118,7 +120,7 @@ impl RemovalRefusal {
             Self::CopyElsewhere | Self::ForeignCopy | Self::CopyOfAnotherHistory(_) => 4,
             Self::NoLock | Self::LockOfAnother(_) | Self::LockExpired | Self::TooFewCopies { .. } => 4,
             Self::HistoryUnknown | Self::AtRisk { .. } => 5,
-            Self::RoomUnknown | Self::NoRoom { .. } => 6,
+            Self::SpaceUnknown | Self::NoSpace { .. } => 6,
             Self::StoreSilent | Self::KnownToTheStore => 3,
             Self::Stale(_) => 0,
             Self::Protected | Self::Paused | Self::Setting(_) | Self::NotNamed | Self::NoMarker => 7,
@@ -127,12 +129,12 @@ impl RemovalRefusal {
 
     /// Returns what the operator can do.
     #[must_use]
-    pub fn remedy(&self) -> &'static str {
+    pub fn advice(&self) -> &'static str {
         match self {
             Self::RelativePath => "write an absolute path in postgresql.data_dir",
             Self::Link => "name the directory itself in postgresql.data_dir",
             Self::NoDirectory => "check postgresql.data_dir and its mount",
-            Self::Precious => "give Postgres a directory of its own",
+            Self::SystemDirectory => "give Postgres a directory of its own",
             Self::Exchanged => "check the mount; the directory that is there now is checked again",
             Self::NotPostgres => {
                 "check postgresql.data_dir and its mount; if the directory is right, move it aside by hand"
@@ -171,8 +173,8 @@ impl RemovalRefusal {
                  then two people agree that it goes into the quarantine (matriarchctl approvals ask, with the act lose), and matriarchctl \
                  reinit makes a new copy"
             }
-            Self::RoomUnknown => "check that the quarantine's file system and the leader answer",
-            Self::NoRoom { .. } => {
+            Self::SpaceUnknown => "check that the quarantine's file system and the leader answer",
+            Self::NoSpace { .. } => {
                 "make space on the quarantine's file system, or move the old directory to another one by hand"
             }
             Self::StoreSilent => "wait until the store answers; if it does, look at its key initialize",
@@ -197,7 +199,7 @@ impl fmt::Display for RemovalRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the data directory stays where it is: ")?;
         self.reason(f)?;
-        write!(f, "; {}", self.remedy())
+        write!(f, "; {}", self.advice())
     }
 }
 
@@ -208,7 +210,7 @@ impl RemovalRefusal {
             Self::RelativePath => f.write_str("its path is not absolute"),
             Self::Link => f.write_str("its path is a symbolic link"),
             Self::NoDirectory => f.write_str("its path names no directory"),
-            Self::Precious => f.write_str("its path is a directory of the system or of a user"),
+            Self::SystemDirectory => f.write_str("its path is a directory of the system or of a user"),
             Self::Exchanged => f.write_str("it is not the directory that was there when this was decided"),
             Self::NotPostgres => f.write_str("it has no PG_VERSION"),
             Self::CopyElsewhere => f.write_str("the copy for its place is on another file system"),
@@ -247,8 +249,8 @@ impl RemovalRefusal {
                 f,
                 "acknowledged_data_at_risk: what it has beyond {fork} is nowhere else and may have been acknowledged"
             ),
-            Self::RoomUnknown => f.write_str("it is not known whether there is space for a copy beside it"),
-            Self::NoRoom { needed, free } => write!(
+            Self::SpaceUnknown => f.write_str("it is not known whether there is space for a copy beside it"),
+            Self::NoSpace { needed, free } => write!(
                 f,
                 "a copy beside it needs {needed} bytes (with matriarch.min_free_space), and {free} are free"
             ),

@@ -116,7 +116,7 @@ fn copy(change: impl FnOnce(&mut VerifiedCopy)) -> Evidence {
 
 #[test]
 fn the_directory_may_move_if_all_checks_pass() {
-    assert_eq!(judge(&in_order()), Ok(()));
+    assert_eq!(check_removal(&in_order()), Ok(()));
 }
 
 /// If one proof is missing, the directory stays.
@@ -127,7 +127,7 @@ fn the_directory_stays_if_one_check_fails() {
         (with(|e| e.directory.kind = PathKind::Relative), RemovalRefusal::RelativePath),
         (with(|e| e.directory.kind = PathKind::Link), RemovalRefusal::Link),
         (with(|e| e.directory.kind = PathKind::Other), RemovalRefusal::NoDirectory),
-        (with(|e| e.directory.precious = true), RemovalRefusal::Precious),
+        (with(|e| e.directory.precious = true), RemovalRefusal::SystemDirectory),
         (with(|e| e.directory.identity = Some((1, 3))), RemovalRefusal::Exchanged),
         (with(|e| e.directory.identity = None), RemovalRefusal::Exchanged),
         (with(|e| e.directory.identity_when_decided = None), RemovalRefusal::Exchanged),
@@ -177,9 +177,9 @@ fn the_directory_stays_if_one_check_fails() {
         (answer(|a| a.at = seconds(200)), RemovalRefusal::Stale("the leader's answer")),
     ];
     for (evidence, refusal) in cases {
-        assert_eq!(judge(&evidence), Err(refusal.clone()), "{refusal}");
+        assert_eq!(check_removal(&evidence), Err(refusal.clone()), "{refusal}");
         assert!(refusal.to_string().starts_with("the data directory stays where it is: "));
-        assert!(!refusal.remedy().is_empty());
+        assert!(!refusal.advice().is_empty());
     }
 }
 
@@ -215,16 +215,16 @@ fn the_directory_stays_without_lock_commit_guarantee_or_space() {
             }),
             RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) },
         ),
-        (with(|e| e.room = None), RemovalRefusal::RoomUnknown),
+        (with(|e| e.room = None), RemovalRefusal::SpaceUnknown),
         (room(|r| r.at = seconds(60)), RemovalRefusal::Stale("the look at the free space")),
-        (room(|r| r.free = 299), RemovalRefusal::NoRoom { needed: 300, free: 299 }),
-        (room(|r| r.needed = 201), RemovalRefusal::NoRoom { needed: 301, free: 300 }),
-        (room(|r| r.reserve = u64::MAX), RemovalRefusal::NoRoom { needed: u64::MAX, free: 300 }),
+        (room(|r| r.free = 299), RemovalRefusal::NoSpace { needed: 300, free: 299 }),
+        (room(|r| r.needed = 201), RemovalRefusal::NoSpace { needed: 301, free: 300 }),
+        (room(|r| r.reserve = u64::MAX), RemovalRefusal::NoSpace { needed: u64::MAX, free: 300 }),
     ];
     for (evidence, refusal) in cases {
-        assert_eq!(judge(&evidence), Err(refusal.clone()), "{refusal}");
+        assert_eq!(check_removal(&evidence), Err(refusal.clone()), "{refusal}");
         assert!(refusal.to_string().starts_with("the data directory stays where it is: "));
-        assert!(!refusal.remedy().is_empty());
+        assert!(!refusal.advice().is_empty());
     }
 }
 
@@ -236,7 +236,7 @@ fn unreplicated_wal_is_removed_only_if_it_was_not_acknowledged() {
         |fork: u64, end: Option<u64>| Err(RemovalRefusal::AtRisk { fork: Lsn(fork), end: end.map(Lsn) });
     let since = |timeline: u32, content: WalEvidence| {
         let whole = Some(Timeline(timeline));
-        judge(&holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole }, ..content }))
+        check_removal(&holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole }, ..content }))
     };
     // It ended where the leader left or before, so it has no WAL of its own.
     assert_eq!(since(9, former(Some(500))), Ok(()));
@@ -265,21 +265,21 @@ fn unreplicated_wal_is_removed_only_if_it_was_not_acknowledged() {
     assert_eq!(since(1, WalEvidence { end: None, ..standby() }), Ok(()));
     // In asynchronous mode, no commit is promised to be on another server.
     let alone = WalEvidence { promise: CommitGuarantee::Asynchronous, ..former(Some(501)) };
-    assert_eq!(judge(&holding(alone)), Ok(()));
+    assert_eq!(check_removal(&holding(alone)), Ok(()));
     let restored = WalEvidence { promise: CommitGuarantee::LeftByRestore, ..former(Some(501)) };
-    assert_eq!(judge(&holding(restored)), Ok(()));
+    assert_eq!(check_removal(&holding(restored)), Ok(()));
     // A rewind has begun: the WAL was checked and copied before.
     let half = WalEvidence {
         is_being_rewound: true,
         promise: CommitGuarantee::Synchronous { whole: None },
         ..former(None)
     };
-    assert_eq!(judge(&holding(half)), Ok(()));
+    assert_eq!(check_removal(&holding(half)), Ok(()));
     let mut agreed =
         holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) });
-    assert!(judge(&agreed).is_err());
+    assert!(check_removal(&agreed).is_err());
     agreed.permission.loss_agreed = true;
-    assert_eq!(judge(&agreed), Ok(()));
+    assert_eq!(check_removal(&agreed), Ok(()));
 }
 
 /// An approval to lose WAL is valid only for the action that was shown.
@@ -288,27 +288,27 @@ fn an_agreed_loss_counts_for_a_reinitialisation_by_name_alone() {
     let mut agreed =
         holding(WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) });
     agreed.permission.loss_agreed = true;
-    assert_eq!(judge(&agreed), Ok(()));
+    assert_eq!(check_removal(&agreed), Ok(()));
     let risk = Err(RemovalRefusal::AtRisk { fork: Lsn(500), end: Some(Lsn(501)) });
     (agreed.permission.after_failed_rewind, agreed.permission.when_diverged) = (true, true);
     for removal_reason in [RemovalReason::FailedRewind, RemovalReason::Diverged] {
         agreed.permission.removal_reason = removal_reason;
-        assert_eq!(judge(&agreed), risk, "{removal_reason:?}");
-        assert_eq!(judge_repair(&agreed), risk, "{removal_reason:?}");
+        assert_eq!(check_removal(&agreed), risk, "{removal_reason:?}");
+        assert_eq!(check_repair(&agreed), risk, "{removal_reason:?}");
     }
     agreed.permission.removal_reason = RemovalReason::Reinitialize;
     agreed.permission.named = Some(name("n3"));
-    assert_eq!(judge(&agreed), Err(RemovalRefusal::NotNamed));
+    assert_eq!(check_removal(&agreed), Err(RemovalRefusal::NotNamed));
 }
 
 /// A repair that overwrites WAL needs the same proofs about commits, leader and lock.
 #[test]
 fn a_rewind_needs_the_same_checks_for_overwritten_data() {
-    assert_eq!(judge_repair(&holding(former(Some(501)))), Ok(()));
+    assert_eq!(check_repair(&holding(former(Some(501)))), Ok(()));
     let lost = WalEvidence { promise: CommitGuarantee::Synchronous { whole: None }, ..former(Some(501)) };
-    assert!(matches!(judge_repair(&holding(lost)), Err(RemovalRefusal::AtRisk { .. })));
-    assert_eq!(judge_repair(&with(|e| e.cluster_lock = None)), Err(RemovalRefusal::NoLock));
-    assert_eq!(judge_repair(&with(|e| e.leadership = None)), Err(RemovalRefusal::LeaderUnknown));
+    assert!(matches!(check_repair(&holding(lost)), Err(RemovalRefusal::AtRisk { .. })));
+    assert_eq!(check_repair(&with(|e| e.cluster_lock = None)), Err(RemovalRefusal::NoLock));
+    assert_eq!(check_repair(&with(|e| e.leadership = None)), Err(RemovalRefusal::LeaderUnknown));
 }
 
 /// Without a leader, only a marked unfinished bootstrap may be moved.
@@ -316,37 +316,37 @@ fn a_rewind_needs_the_same_checks_for_overwritten_data() {
 fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
     let mut evidence = in_order();
     (evidence.leadership, evidence.copy) = (None, None);
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::NotNamed));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::NotNamed));
     evidence.permission.removal_reason = RemovalReason::Diverged;
     evidence.permission.when_diverged = true;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderUnknown));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::LeaderUnknown));
     evidence.permission.removal_reason = RemovalReason::UnfinishedBootstrap;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoMarker));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::NoMarker));
     evidence.permission.our_marker = true;
     evidence.directory.has_version = false;
     evidence.directory.system_id = None;
     (evidence.cluster_lock, evidence.content, evidence.room) = (None, None, None);
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::StoreSilent));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::StoreSilent));
     let knows = |initialize| Some(RegisteredCluster { at: seconds(99), initialize });
     evidence.registered = knows(Initialize::Invalid);
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::StoreSilent));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::StoreSilent));
     // The system identifier cannot be read, and the cluster exists.
     evidence.registered = knows(Initialize::Done(SystemId(7)));
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::KnownToTheStore));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::KnownToTheStore));
     evidence.directory.system_id = Some(SystemId(7));
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::KnownToTheStore));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::KnownToTheStore));
     evidence.directory.system_id = Some(SystemId(8));
-    assert_eq!(judge(&evidence), Ok(()));
+    assert_eq!(check_removal(&evidence), Ok(()));
     evidence.registered = Some(RegisteredCluster { at: seconds(60), initialize: Initialize::Absent });
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::Stale("the look at what the store knows")));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::Stale("the look at what the store knows")));
     evidence.registered = knows(Initialize::Absent);
-    assert_eq!(judge(&evidence), Ok(()));
+    assert_eq!(check_removal(&evidence), Ok(()));
     // A copy cannot replace the directory while there is no leader.
     evidence.copy = in_order().copy;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderUnknown));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::LeaderUnknown));
     evidence.copy = None;
     evidence.directory.unknown_names = vec!["photos".into()];
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::UnknownFiles("photos".into())));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::UnknownFiles("photos".into())));
 }
 
 /// Pause stops automatic actions, but not a request that names the node.
@@ -354,12 +354,12 @@ fn without_a_leader_only_a_bootstrap_of_our_own_goes() {
 fn pause_stops_automatic_removals_only() {
     let mut evidence = in_order();
     evidence.permission.paused = true;
-    assert_eq!(judge(&evidence), Ok(()));
+    assert_eq!(check_removal(&evidence), Ok(()));
     evidence.permission.removal_reason = RemovalReason::FailedRewind;
     evidence.permission.after_failed_rewind = true;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::Paused));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::Paused));
     evidence.permission.paused = false;
-    assert_eq!(judge(&evidence), Ok(()));
+    assert_eq!(check_removal(&evidence), Ok(()));
 }
 
 /// Only the leader can restore the cluster to another time. Its directory may have commits that no
@@ -369,9 +369,9 @@ fn only_the_leader_restores_the_cluster() {
     let mut evidence = in_order();
     evidence.permission.removal_reason = RemovalReason::PointInTime;
     (evidence.copy, evidence.content) = (None, None);
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::LeaderChanged));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::LeaderChanged));
     evidence.leadership.as_mut().expect("a leader").leader = name("n1");
-    assert_eq!(judge(&evidence), Ok(()));
+    assert_eq!(check_removal(&evidence), Ok(()));
     evidence.cluster_lock = None;
-    assert_eq!(judge(&evidence), Err(RemovalRefusal::NoLock));
+    assert_eq!(check_removal(&evidence), Err(RemovalRefusal::NoLock));
 }

@@ -5,7 +5,7 @@
 
 use dcs::{Epoch, Lsn, Timeline};
 
-use crate::data_dir::evidence::{CommitGuarantee, Evidence, WalEvidence, fresh};
+use crate::data_dir::evidence::{CommitGuarantee, Evidence, WalEvidence, check_age};
 use crate::data_dir::refusal::RemovalRefusal;
 use crate::observation::LeaderHistory;
 use crate::replica::history::{HistoryComparison, compare_histories};
@@ -29,7 +29,7 @@ pub enum UnreplicatedWal {
 impl WalEvidence {
     /// Returns the WAL that is not in the leader's history. `None` if that history was not read.
     #[must_use]
-    pub fn unique(&self) -> Option<UnreplicatedWal> {
+    pub fn unreplicated_wal(&self) -> Option<UnreplicatedWal> {
         let leaders = self.leaders.as_ref()?;
         let history = LeaderHistory {
             member: leaders.member.clone(),
@@ -71,7 +71,7 @@ fn loss_is_agreed(evidence: &Evidence) -> bool {
 /// Checks that no acknowledged commit is lost, or that two people agreed to the loss.
 pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let Some(content) = &evidence.content else { return Err(RemovalRefusal::HistoryUnknown) };
-    fresh(evidence, content.at, "the check of its content")?;
+    check_age(evidence, content.at, "the check of its content")?;
     if content.is_being_rewound {
         return Ok(());
     }
@@ -79,8 +79,8 @@ pub(super) fn promise_is_kept(evidence: &Evidence) -> Result<(), RemovalRefusal>
     let Some(leaders) = content.leaders.as_ref().filter(|found| Some(&found.member) == leader) else {
         return Err(RemovalRefusal::HistoryUnknown);
     };
-    fresh(evidence, leaders.at, "the leader's history")?;
-    let Some(unique) = content.unique() else { return Err(RemovalRefusal::HistoryUnknown) };
+    check_age(evidence, leaders.at, "the leader's history")?;
+    let Some(unique) = content.unreplicated_wal() else { return Err(RemovalRefusal::HistoryUnknown) };
     let UnreplicatedWal::Beyond { fork, on } = unique else { return Ok(()) };
     match content.promise {
         CommitGuarantee::Asynchronous | CommitGuarantee::LeftByRestore => Ok(()),

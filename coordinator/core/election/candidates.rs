@@ -11,14 +11,14 @@ use dcs::{ClusterView, Lsn, Timeline};
 
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::lately;
+use crate::peers::was_asked_recently;
 use crate::postgres::DataDirState;
 use crate::sync::candidate;
 use crate::tags::{forbids_leading, priority};
 use crate::{failsafe, slots};
 
 /// An answer to an older question is too old to use.
-const OUTDATED: core::time::Duration = core::time::Duration::from_secs(5);
+const MAX_ANSWER_AGE: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// Returns the obstacle for this node, without a comparison with others. The lag is measured
 /// against the leader's last published position, unless an operator named a candidate.
@@ -26,10 +26,10 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
     if !seen.me.tags.may_lead() {
         return Some(Obstacle::Nofailover);
     }
-    if let Some(why) = seen.me.withheld.first() {
+    if let Some(why) = seen.me.leader_obstacles.first() {
         return Some(Obstacle::Withheld(why.clone()));
     }
-    let excluded = || excluded(seen, view, &seen.me.name, ignore_lag);
+    let excluded = || sync_obstacle(seen, view, &seen.me.name, ignore_lag);
     if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
         return Some(obstacle);
     }
@@ -39,35 +39,40 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
     let Some(running) = &seen.postgres.running else {
         return Some(Obstacle::NotRunning(String::from("not running")));
     };
-    if running.insufficient {
+    if running.settings_too_low {
         return Some(Obstacle::LowSettings);
     }
-    if let Some(floor) = seen.postgres.catch_up_to
-        && running.position < floor
+    if let Some(minimum_lsn) = seen.postgres.catch_up_to
+        && running.position < minimum_lsn
     {
-        return Some(Obstacle::CatchingUp(floor));
+        return Some(Obstacle::CatchingUp(minimum_lsn));
     }
     position_obstacle(seen, view, Some(running.position), Some(running.timeline), ignore_lag)
 }
 
 /// Returns an obstacle if the local standby lags too much to become leader.
 #[must_use]
-pub fn own_lag(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+pub fn lag_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let (running, _) = seen.standby()?;
     position_obstacle(seen, view, Some(running.position), Some(running.timeline), false)
 }
 
 /// Returns an obstacle if a promotion from this timeline would undo a restore, and lose all commits since.
-fn before_restore(view: &ClusterView, timeline: Option<Timeline>) -> Option<Obstacle> {
+fn restore_obstacle(view: &ClusterView, timeline: Option<Timeline>) -> Option<Obstacle> {
     view.restore_after(timeline?).map(|restore| Obstacle::BeforeRestore(restore.member.clone()))
 }
 
 /// Returns an obstacle if the member may lack synchronous commits. A restore is named first, because the
 /// operator must know it before a failover by name.
-fn excluded(seen: &Observation, view: &ClusterView, name: &NodeName, ignore_lag: bool) -> Option<Obstacle> {
-    let obstacle = candidate::membership(seen, view, name)?;
+fn sync_obstacle(
+    seen: &Observation,
+    view: &ClusterView,
+    name: &NodeName,
+    ignore_lag: bool,
+) -> Option<Obstacle> {
+    let obstacle = candidate::membership_obstacle(seen, view, name)?;
     let timeline = view.members.get(name).and_then(|member| member.wal.timeline);
-    before_restore(view, timeline).filter(|_| !ignore_lag).or(Some(obstacle))
+    restore_obstacle(view, timeline).filter(|_| !ignore_lag).or(Some(obstacle))
 }
 
 fn position_obstacle(
@@ -77,7 +82,7 @@ fn position_obstacle(
     timeline: Option<Timeline>,
     ignore_lag: bool,
 ) -> Option<Obstacle> {
-    if let Some(obstacle) = before_restore(view, timeline).filter(|_| !ignore_lag) {
+    if let Some(obstacle) = restore_obstacle(view, timeline).filter(|_| !ignore_lag) {
         return Some(obstacle);
     }
     let limit = seen.settings.failover.maximum_lag;
@@ -105,18 +110,18 @@ pub fn obstacle_of_peer(
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    let excluded = || excluded(seen, view, name, ignore_lag);
+    let excluded = || sync_obstacle(seen, view, name, ignore_lag);
     if let Some(obstacle) = failsafe::obstacle(seen, view, name).or_else(excluded) {
         return Some(obstacle);
     }
     match seen.peers.get(name).map(|peer| &peer.answer) {
         None | Some(PeerReply::Waiting) => Some(Obstacle::NotAsked),
         Some(PeerReply::Nothing) => Some(Obstacle::Unreachable),
-        Some(PeerReply::Answered(_, answer)) => answered_obstacle(seen, view, answer, ignore_lag),
+        Some(PeerReply::Answered(_, answer)) => obstacle_in_answer(seen, view, answer, ignore_lag),
     }
 }
 
-fn answered_obstacle(
+fn obstacle_in_answer(
     seen: &Observation,
     view: &ClusterView,
     answer: &PeerAnswer,
@@ -141,12 +146,12 @@ fn answered_obstacle(
 }
 
 /// Returns the obstacle for another member, only from its record in the store.
-fn published_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
+fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
     let member = view.members.get(name)?;
     if forbids_leading(&member.tags) {
         return Some(Obstacle::Nofailover);
     }
-    if let Some(obstacle) = excluded(seen, view, name, false) {
+    if let Some(obstacle) = sync_obstacle(seen, view, name, false) {
         return Some(obstacle);
     }
     if member.state != "running" {
@@ -177,10 +182,10 @@ pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
         .map(|name| {
             // Members are not asked while the cluster is healthy. Then use the record in the store
             // instead of an old answer.
-            let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < OUTDATED);
+            let asked = seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < MAX_ANSWER_AGE);
             match obstacle_of_peer(seen, &view, name, false) {
-                Some(Obstacle::NotAsked) => (name.clone(), published_obstacle(seen, &view, name)),
-                _ if !asked => (name.clone(), published_obstacle(seen, &view, name)),
+                Some(Obstacle::NotAsked) => (name.clone(), obstacle_in_record(seen, &view, name)),
+                _ if !asked => (name.clone(), obstacle_in_record(seen, &view, name)),
                 obstacle => (name.clone(), obstacle),
             }
         })
@@ -195,8 +200,8 @@ pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
 
 /// Returns why an eligible member should not take over from a healthy leader: wrong timeline or
 /// full disk.
-pub fn unfit(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
-    timeline_obstacle(seen, name).or_else(|| is_full(seen, name).then_some(Obstacle::NoRoom))
+pub fn switchover_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
+    timeline_obstacle(seen, name).or_else(|| has_full_disk(seen, name).then_some(Obstacle::NoRoom))
 }
 
 /// Returns an obstacle if the member is on another timeline than this leader.
@@ -209,7 +214,7 @@ pub fn timeline_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle
 
 /// Returns eligible members that have all WAL of this timeline up to `end`. Members that can take
 /// writes soonest come first, then those with the highest priority.
-pub fn holders(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName> {
+pub fn members_with_wal(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName> {
     let view = seen.view();
     // A member that lacks logical slots comes last, because their consumers could not continue
     // there.
@@ -232,9 +237,11 @@ pub fn holders(seen: &Observation, timeline: Timeline, end: Lsn) -> Vec<NodeName
 
 /// Returns an eligible member that answered recently and has flushed all WAL of this stopped
 /// server.
-pub fn complete_candidate(seen: &Observation) -> Option<NodeName> {
+pub fn candidate_with_all_wal(seen: &Observation) -> Option<NodeName> {
     let DataDirState::Present(control) = &seen.storage.data else { return None };
-    holders(seen, control.timeline, control.end?).into_iter().find(|name| lately(seen, name))
+    members_with_wal(seen, control.timeline, control.end?)
+        .into_iter()
+        .find(|name| was_asked_recently(seen, name))
 }
 
 /// True if another member answered recently and can lead.
@@ -242,17 +249,16 @@ pub fn has_candidate(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
-        .filter(|name| **name != seen.me.name && lately(seen, name))
+        .filter(|name| **name != seen.me.name && was_asked_recently(seen, name))
         .any(|name| obstacle_of_peer(seen, &view, name, false).is_none())
 }
 
 /// True if another member answered recently, can take over at once and has free disk space.
 pub fn candidate_has_space(seen: &Observation) -> bool {
     let view = seen.view();
-    view.members
-        .keys()
-        .filter(|name| **name != seen.me.name && lately(seen, name))
-        .any(|name| obstacle_of_peer(seen, &view, name, false).or_else(|| unfit(seen, name)).is_none())
+    view.members.keys().filter(|name| **name != seen.me.name && was_asked_recently(seen, name)).any(|name| {
+        obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)).is_none()
+    })
 }
 
 /// Lists why each other member cannot lead, for messages.
@@ -262,7 +268,7 @@ pub fn obstacles_text(seen: &Observation) -> String {
     let said: Vec<String> = others
         .map(|name| match obstacle_of_peer(seen, &view, name, false) {
             Some(obstacle) => alloc::format!("{name}: {obstacle}"),
-            None => match unfit(seen, name) {
+            None => match switchover_obstacle(seen, name) {
                 Some(obstacle) => alloc::format!("{name}: {obstacle}"),
                 None => alloc::format!("{name}: its last answer is older than the end of this server"),
             },
@@ -276,12 +282,12 @@ pub fn has_stopped_candidate(seen: &Observation) -> bool {
     let view = seen.view();
     view.members
         .keys()
-        .filter(|name| **name != seen.me.name && lately(seen, name))
+        .filter(|name| **name != seen.me.name && was_asked_recently(seen, name))
         .any(|name| matches!(obstacle_of_peer(seen, &view, name, false), Some(Obstacle::NotRunning(_))))
 }
 
 /// True if this member reported that it has no free disk space either.
-fn is_full(seen: &Observation, name: &NodeName) -> bool {
+fn has_full_disk(seen: &Observation, name: &NodeName) -> bool {
     matches!(seen.peers.get(name).map(|peer| &peer.answer), Some(PeerReply::Answered(_, answer)) if answer.limits.disk_full)
 }
 
@@ -348,7 +354,7 @@ mod tests {
         assert_eq!(of(&seen, "n5"), Some(Obstacle::Withheld(missing.clone())));
         assert_eq!(of(&seen, "n6"), Some(Obstacle::LowSettings));
         assert_eq!(of(&seen, "n7"), Some(Obstacle::Watchdog));
-        seen.me.withheld = vec![missing.clone()];
+        seen.me.leader_obstacles = vec![missing.clone()];
         assert_eq!(of(&seen, "n2"), Some(Obstacle::Withheld(missing)));
         seen.me.tags.nofailover = true;
         assert_eq!(of(&seen, "n2"), Some(Obstacle::Nofailover));

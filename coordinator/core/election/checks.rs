@@ -9,20 +9,20 @@ use dcs::{ClusterView, Failover, Moment};
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::{STALE, unanswered, unlisted};
+use crate::peers::{MAX_ANSWER_AGE, unlisted, without_recent_answer};
 use crate::sync::candidate;
 
 /// Returns an obstacle if the store shows that the cluster continued without this primary.
-pub fn succeeded(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+pub fn later_leader_in_store(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let own = seen.timeline();
     let cluster = view.timeline();
     let later = (own < cluster).then_some(Obstacle::OldTimeline { own, cluster });
-    later.or_else(|| candidate::membership(seen, view, &seen.me.name))
+    later.or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name))
 }
 
 /// Returns an obstacle if a member reports a later timeline: the cluster continued without this
 /// primary.
-pub fn overtaken(seen: &Observation) -> Option<Obstacle> {
+pub fn later_timeline_of_member(seen: &Observation) -> Option<Obstacle> {
     let own = seen.timeline();
     // After a store reset, the highest timeline that a member remembers counts too, because its
     // server may not run yet.
@@ -38,7 +38,7 @@ pub fn overtaken(seen: &Observation) -> Option<Obstacle> {
 }
 
 /// Returns the operator's failover or switchover request, if it is due now.
-pub fn asked_for_now<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Failover> {
+pub fn immediate_request<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Failover> {
     let failover = view.failover.as_ref().map(|versioned| &versioned.value)?;
     (failover.scheduled_at.is_none() || seen.store.failover_due.is_some_and(|due| due <= 0))
         .then_some(failover)
@@ -47,7 +47,7 @@ pub fn asked_for_now<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'
 /// Returns an obstacle if a member has just answered as a primary.
 pub fn primary_alive(seen: &Observation) -> Option<Obstacle> {
     let (name, _) = seen.peers.iter().find(|(_, peer)| {
-        matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= seen.now - STALE)
+        matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= seen.now - MAX_ANSWER_AGE)
     })?;
     Some(Obstacle::PrimaryAlive(name.clone()))
 }
@@ -62,7 +62,7 @@ pub fn primary_silent(seen: &Observation, memory: &Memory) -> Option<Obstacle> {
 
 /// Returns until when the election waits because this node has just registered. Other members may
 /// not be in the list yet, so the comparison would be incomplete.
-pub fn newly_listed(seen: &Observation, memory: &Memory) -> Option<Moment> {
+pub fn wait_after_registration(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let back = |name: &NodeName| seen.view().members.contains_key(name);
     if memory.election.members_complete
         || (!memory.election.members.is_empty() && memory.election.members.iter().all(back))
@@ -83,9 +83,9 @@ pub fn runs_on_after_pause(seen: &Observation, memory: &Memory) -> bool {
 
 /// Returns the members that must still answer, because they may know of a later leader. If the
 /// member list may be incomplete, this includes members that the store no longer lists.
-pub fn who_may_know(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
+pub fn members_to_ask(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
     let since = memory.election.lease_free_since.unwrap_or(seen.now);
-    let mut open = unanswered(seen, view, since);
+    let mut open = without_recent_answer(seen, view, since);
     // After a pause, a primary that lost the store may still run. The store does not list it.
     if !memory.election.members_complete || memory.election.free_in_pause.is_some() {
         open.extend(unlisted(seen, memory, view, since));

@@ -15,13 +15,13 @@ use crate::bootstrap::initialize;
 use crate::decision::Decision;
 use crate::election::candidates::{obstacle_of_peer, own_obstacle, replay_time};
 use crate::election::checks::{
-    asked_for_now, newly_listed, overtaken, primary_alive, primary_silent, runs_on_after_pause, succeeded,
-    who_may_know,
+    immediate_request, later_leader_in_store, later_timeline_of_member, members_to_ask, primary_alive,
+    primary_silent, runs_on_after_pause, wait_after_registration,
 };
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::{STALE, answered, ask, unanswered};
+use crate::peers::{MAX_ANSWER_AGE, ask, has_recent_answer, without_recent_answer};
 use crate::postgres::{DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -34,12 +34,12 @@ use crate::{bootstrap, failsafe, replica, step_down, store_rollback, timeline};
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     let view = seen.view();
     let control = match &seen.storage.data {
-        DataDirState::Empty => return bootstrap::vacant(seen, memory, &view),
+        DataDirState::Empty => return bootstrap::without_leader(seen, memory, &view),
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
         DataDirState::Unfinished(Unfinished::Rewind) => {
             return Decision::wait(seen, memory, Reason::ToxicData(Unfinished::Rewind));
         }
-        DataDirState::Unseen => return Decision::wait(seen, memory, Reason::LookFirst),
+        DataDirState::NotRead => return Decision::wait(seen, memory, Reason::LookFirst),
         DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
         }
@@ -50,77 +50,80 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     }
     match seen.postgres.process {
         ProcessState::Gone if control.recovery_signal => {
-            restored_backup::vacant(seen, memory, &view, &control)
+            restored_backup::without_leader(seen, memory, &view, &control)
         }
-        ProcessState::Gone => start(seen, memory),
-        _ if seen.is_primary() => still_primary(seen, memory, &view),
+        ProcessState::Gone => start_as_standby(seen, memory),
+        _ if seen.is_primary() => reacquire_as_primary(seen, memory, &view),
         // This server was a primary and does not answer, so its state is unknown. Stop it. One that
         // rejects only the login of this daemon still serves clients, and is handled above.
         _ if seen.may_write() => step_down::step_down(seen, memory, Reason::LeaseLost),
         _ if seen.postgres.running.is_none() => Decision::wait(seen, memory, Reason::StartingHere),
-        _ => race(seen, memory, &view),
+        _ => compete_for_lease(seen, memory, &view),
     }
 }
 
 /// Starts the server as a standby, because only a node with the lease may take writes.
-fn start(seen: &Observation, memory: Memory) -> Decision {
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. })) {
+fn start_as_standby(seen: &Observation, memory: Memory) -> Decision {
+    if let Some(failure) =
+        memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. }))
+    {
         let again = failure.again;
         let because = Reason::RejoinFailed(failure.what.clone());
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     // Restore the `sync` record that this node replaced before a promotion that failed.
-    let put_back = candidate::put_back(seen, &memory);
+    let put_back = candidate::restore_record(seen, &memory);
     let steps = put_back.into_iter().chain([Step::Begin(Task::StartStandby { upstream: None })]);
     Decision::act(seen, memory, Reason::StartFirst, steps)
 }
 
 /// Takes the free lease again for a running primary, unless the cluster continued without it.
-fn still_primary(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
+fn reacquire_as_primary(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
     // The store lost its data, and another member may have led after this node. Then step down.
     let led_before = seen.store.restored.as_ref().is_some_and(|restored| {
         !restored.led_last && (restored.old.epoch.is_some() || !restored.possible_leaders.is_empty())
     });
-    if succeeded(seen, view).is_some() || !seen.me.withheld.is_empty() || led_before {
+    if later_leader_in_store(seen, view).is_some() || !seen.me.leader_obstacles.is_empty() || led_before {
         return step_down::step_down(seen, memory, Reason::LeaseLost);
     }
     // Another member may have led in the meantime without a trace in the store. Ask the others
     // (F51).
-    let open = who_may_know(seen, &memory, view);
+    let open = members_to_ask(seen, &memory, view);
     if !open.is_empty() {
         return Decision::act(seen, memory, Reason::AskOthers, ask(seen, open));
     }
-    if overtaken(seen).is_some() {
+    if later_timeline_of_member(seen).is_some() {
         return step_down::step_down(seen, memory, Reason::LeaseLost);
     }
-    let steps = timeline::take(seen, &memory);
+    let steps = timeline::acquire_steps(seen, &memory);
     Decision::act(seen, memory, Reason::StillPrimary, steps)
 }
 
 /// Decides if this standby takes the free lease. It must be eligible, and no other member may be a
 /// better candidate.
-fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
-    let failover = asked_for_now(seen, view);
+fn compete_for_lease(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
+    let failover = immediate_request(seen, view);
     let named = failover.and_then(|failover| failover.candidate.as_deref());
     let for_me = named == Some(seen.me.name.as_str());
     if let Some(obstacle) = store_rollback::obstacle(seen, view, None) {
-        return doubt(seen, memory, view, obstacle);
+        return wait_after_store_rollback(seen, memory, view, obstacle);
     }
     if let Some(obstacle) = own_obstacle(seen, view, for_me) {
-        let failed = memory.waits(seen.now, |task| matches!(task, Task::Restart { .. })).is_some();
+        let failed =
+            memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_some();
         if obstacle == Obstacle::LowSettings && !failed {
             return replica::restart_with_larger_limits(seen, &memory);
         }
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
     }
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Promote { .. })) {
+    if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })) {
         let (again, obstacle) = (failure.again, Obstacle::PromotionFailed(failure.what.clone()));
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle)).wake_by(again);
     }
-    if let Some(until) = newly_listed(seen, &memory) {
+    if let Some(until) = wait_after_registration(seen, &memory) {
         return Decision::wait(seen, memory, Reason::WaitForMembers).wake_by(until);
     }
-    if let Some(promise) = failsafe::bound(seen) {
+    if let Some(promise) = failsafe::own_promise(seen) {
         let (leader, until) = (promise.leader.clone(), promise.until);
         return Decision::wait(seen, memory, Reason::Promised(leader)).wake_by(until);
     }
@@ -128,12 +131,12 @@ fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision 
         return Decision::wait(seen, memory, because).wake_by(until);
     }
     if for_me {
-        return named_candidate(seen, memory, view);
+        return acquire_as_named_candidate(seen, memory, view);
     }
-    if let Some(until) = backs_off(seen, &memory).filter(|_| failover.is_none()) {
+    if let Some(until) = race_backoff_end(seen, &memory).filter(|_| failover.is_none()) {
         return Decision::wait(seen, memory, Reason::PrimaryStillWrites).wake_by(until);
     }
-    let open = who_may_know(seen, &memory, view);
+    let open = members_to_ask(seen, &memory, view);
     if !open.is_empty() {
         // While the members are asked again, show the result of their last answers as the reason.
         let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
@@ -142,22 +145,22 @@ fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision 
     // If the requested candidate does not take the lease within one `ttl`, ignore the request.
     let patient =
         memory.election.lease_free_since.is_some_and(|since| seen.now.since(since) < seen.settings.ttl);
-    let verdict = manual(seen, view, failover)
+    let verdict = wait_for_named_candidate(seen, view, failover)
         .filter(|_| patient)
-        .or_else(|| store_rollback::outdated(seen, &memory, view, patient).map(Reason::NotEligible))
-        .or_else(|| better_placed(seen, view).map(Reason::NotEligible))
+        .or_else(|| store_rollback::outdated_timeline(seen, &memory, view, patient).map(Reason::NotEligible))
+        .or_else(|| better_candidate(seen, view).map(Reason::NotEligible))
         // A member that the store does not list may still be a primary: one that uses another store.
         .or_else(|| primary_alive(seen).or_else(|| primary_silent(seen, &memory)).map(Reason::NotEligible))
         .or_else(|| runs_on_after_pause(seen, &memory).then_some(Reason::PrimaryStillWrites))
-        .or_else(|| candidate::votes(seen, view).map(Reason::NotEligible));
+        .or_else(|| candidate::quorum_obstacle(seen, view).map(Reason::NotEligible));
     memory.election.why_not_taken = verdict.clone();
-    if let (None, Some((name, until))) = (&verdict, yields(seen, &memory, view)) {
+    if let (None, Some((name, until))) = (&verdict, member_to_wait_for(seen, &memory, view)) {
         return Decision::wait(seen, memory, Reason::LeaveToOther(name)).wake_by(until);
     }
     match verdict {
-        Some(because) => Decision::wait(seen, memory, because).wake_by(seen.now + STALE),
+        Some(because) => Decision::wait(seen, memory, because).wake_by(seen.now + MAX_ANSWER_AGE),
         None => {
-            let steps = timeline::take(seen, &memory);
+            let steps = timeline::acquire_steps(seen, &memory);
             Decision::act(seen, memory, Reason::BestCandidate, steps)
         }
     }
@@ -165,24 +168,30 @@ fn race(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision 
 
 /// Waits because the store has old data. Asks the members that may have led after this node, until
 /// each has answered.
-fn doubt(seen: &Observation, memory: Memory, view: &ClusterView, obstacle: Obstacle) -> Decision {
+fn wait_after_store_rollback(
+    seen: &Observation,
+    memory: Memory,
+    view: &ClusterView,
+    obstacle: Obstacle,
+) -> Decision {
     let mut open = memory.store.possible_leaders.names.clone();
     open.retain(|name| {
-        matches!(obstacle, Obstacle::PossibleLeader(_)) && !answered(seen, name, seen.now - STALE)
+        matches!(obstacle, Obstacle::PossibleLeader(_))
+            && !has_recent_answer(seen, name, seen.now - MAX_ANSWER_AGE)
     });
     let because = Reason::NotEligible(
         store_rollback::member_with_later_timeline(seen, &memory, view).unwrap_or(obstacle),
     );
     let asked = ask(seen, open);
-    Decision::act(seen, memory, because, asked).wake_by(seen.now + STALE)
+    Decision::act(seen, memory, because, asked).wake_by(seen.now + MAX_ANSWER_AGE)
 }
 
 /// How long a member that released the lease leaves it to the others, as in Patroni.
-const YIELD: Duration = Duration::from_secs(2);
+const WAIT_AFTER_RELEASE: Duration = Duration::from_secs(2);
 
 /// Returns the member that should take the lease that this node just released, and until when.
-fn yields(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(NodeName, Moment)> {
-    let until = memory.lease.released_at? + YIELD;
+fn member_to_wait_for(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(NodeName, Moment)> {
+    let until = memory.lease.released_at? + WAIT_AFTER_RELEASE;
     let able =
         |name: &&NodeName| **name != seen.me.name && obstacle_of_peer(seen, view, name, false).is_none();
     (seen.now < until).then(|| view.members.keys().find(able)).flatten().map(|name| (name.clone(), until))
@@ -191,7 +200,7 @@ fn yields(seen: &Observation, memory: &Memory, view: &ClusterView) -> Option<(No
 /// Returns until when the election waits for an old primary that still sends WAL
 /// (`primary_race_backoff`): perhaps only its daemon died, and restarts. Ends early if no WAL
 /// arrives for one `loop_wait`.
-fn backs_off(seen: &Observation, memory: &Memory) -> Option<Moment> {
+fn race_backoff_end(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let (since, (_, standby)) = (memory.election.lease_free_since?, seen.standby()?);
     let flowed = memory.election.last_wal.map_or(since, |(_, when)| when.max(since));
     let until = (flowed + seen.settings.loop_wait).min(since + seen.settings.failover.primary_race_backoff);
@@ -200,10 +209,11 @@ fn backs_off(seen: &Observation, memory: &Memory) -> Option<Moment> {
 
 /// Takes the lease because an operator named this node. Its WAL position is not compared, but
 /// another member must not answer as a primary.
-pub fn named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
-    let mut open = unanswered(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
+pub fn acquire_as_named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
+    let mut open = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
     let asks = |name: &NodeName| {
-        candidate::record(seen, view).is_some_and(|record| candidate::names(record, name.as_str()))
+        candidate::sync_record(seen, view)
+            .is_some_and(|record| candidate::is_in_record(record, name.as_str()))
     };
     open.retain(|name| asks(name) || view.members.get(name).is_some_and(dcs::Member::takes_writes));
     if !open.is_empty() {
@@ -211,16 +221,16 @@ pub fn named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -
     }
     match primary_alive(seen).or_else(|| primary_silent(seen, &memory)) {
         Some(obstacle) => {
-            Decision::wait(seen, memory, Reason::NotEligible(obstacle)).wake_by(seen.now + STALE)
+            Decision::wait(seen, memory, Reason::NotEligible(obstacle)).wake_by(seen.now + MAX_ANSWER_AGE)
         }
-        None => match candidate::votes(seen, view) {
+        None => match candidate::quorum_obstacle(seen, view) {
             Some(obstacle) => {
-                Decision::wait(seen, memory, Reason::NotEligible(obstacle)).wake_by(seen.now + STALE)
+                Decision::wait(seen, memory, Reason::NotEligible(obstacle)).wake_by(seen.now + MAX_ANSWER_AGE)
             }
             None => {
                 let own = seen.postgres.running.as_ref().map(|running| running.position).unwrap_or_default();
                 let lacks = view.status.optime.unwrap_or_default().ahead_of(own);
-                let steps = timeline::take(seen, &memory);
+                let steps = timeline::acquire_steps(seen, &memory);
                 Decision::act(seen, memory, Reason::NamedCandidate { lacks }, steps)
             }
         },
@@ -228,7 +238,11 @@ pub fn named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -
 }
 
 /// Returns a reason to wait if an operator asked for another leader (as in Patroni).
-fn manual(seen: &Observation, view: &ClusterView, failover: Option<&Failover>) -> Option<Reason> {
+fn wait_for_named_candidate(
+    seen: &Observation,
+    view: &ClusterView,
+    failover: Option<&Failover>,
+) -> Option<Reason> {
     let failover = failover?;
     if let Some(candidate) = &failover.candidate {
         let name = NodeName::new(candidate).ok()?;
@@ -245,7 +259,7 @@ fn manual(seen: &Observation, view: &ClusterView, failover: Option<&Failover>) -
 }
 
 /// Returns the member that should lead instead of this node, and why.
-fn better_placed(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
     let running = seen.postgres.running.as_ref();
     let own = running.map(|running| running.position).unwrap_or_default();
     let timeline = running.map(|running| running.timeline).unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::election::{candidates, checks};
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::{STALE, ask};
+use crate::peers::{MAX_ANSWER_AGE, ask};
 use crate::postgres::ControlData;
 use crate::reason::Reason;
 use crate::step::Step;
@@ -25,44 +25,51 @@ pub const RESTORED: &str = "there is a backup_label, so this is a copy that has 
 
 /// There is no leader: takes the lease, then recovers and takes writes. A start as a standby would
 /// drop the recovery target.
-pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView, control: &ControlData) -> Decision {
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::RestartInPlace { .. })) {
+pub fn without_leader(
+    seen: &Observation,
+    mut memory: Memory,
+    view: &ClusterView,
+    control: &ControlData,
+) -> Decision {
+    if let Some(failure) =
+        memory.failure_in_backoff(seen.now, |task| matches!(task, Task::RestartInPlace { .. }))
+    {
         let (again, because) = (failure.again, Reason::RecoveryFailed(failure.what.clone()));
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     let excluded = if seen.me.tags.may_lead() { None } else { Some(Obstacle::Nofailover) };
-    let withheld = || seen.me.withheld.first().cloned().map(Obstacle::Withheld);
+    let withheld = || seen.me.leader_obstacles.first().cloned().map(Obstacle::Withheld);
     let obstacle = excluded
         .or_else(withheld)
         .or_else(|| store_rollback::obstacle(seen, view, None))
         .or_else(|| failsafe::obstacle(seen, view, &seen.me.name))
-        .or_else(|| candidate::membership(seen, view, &seen.me.name));
+        .or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name));
     if let Some(obstacle) = obstacle {
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
     }
-    if let Some(until) = checks::newly_listed(seen, &memory) {
+    if let Some(until) = checks::wait_after_registration(seen, &memory) {
         return Decision::wait(seen, memory, Reason::WaitForMembers).wake_by(until);
     }
-    let open = checks::who_may_know(seen, &memory, view);
+    let open = checks::members_to_ask(seen, &memory, view);
     if !open.is_empty() {
         // While the members are asked again, show the result of their last answers as the reason.
         let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
         return Decision::act(seen, memory, because, ask(seen, open));
     }
     // If an operator names this node, the cluster continues from the backup.
-    let named = checks::asked_for_now(seen, view).and_then(|failover| failover.candidate.as_deref());
+    let named = checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
     let obstacle = match named == Some(seen.me.name.as_str()) {
         true => checks::primary_alive(seen).map(|obstacle| alloc::format!("{obstacle}")),
-        false => goes_further(seen, view, control),
+        false => newer_data_elsewhere(seen, view, control),
     };
     match obstacle {
         Some(what) => {
             let because = Reason::RestoredBackupWaits(what);
             memory.election.why_not_taken = Some(because.clone());
-            Decision::wait(seen, memory, because).wake_by(seen.now + STALE)
+            Decision::wait(seen, memory, because).wake_by(seen.now + MAX_ANSWER_AGE)
         }
         None => {
-            let steps = timeline::take(seen, &memory);
+            let steps = timeline::acquire_steps(seen, &memory);
             Decision::act(seen, memory, Reason::RecoverBackup, steps)
         }
     }
@@ -70,8 +77,9 @@ pub fn vacant(seen: &Observation, mut memory: Memory, view: &ClusterView, contro
 
 /// This node holds the lease: starts the recovery, unless another member could lead with the data
 /// that it has.
-pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
-    let failed = memory.failed(|task| matches!(task, Task::RestartInPlace { .. } | Task::FirstStart { .. }));
+pub fn recover_as_leader(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
+    let failed =
+        memory.last_failure(|task| matches!(task, Task::RestartInPlace { .. } | Task::FirstStart { .. }));
     let (because, again) = match failed {
         Some(failure) => (Reason::RecoveryFailed(failure.what.clone()), failure.again),
         None => (Reason::RecoverBackup, seen.now),
@@ -84,8 +92,8 @@ pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         return step_down::give_up(seen, memory, Reason::CannotStart(String::from(RESTORED)));
     }
     if seen.now < again || !seen.store.reachable {
-        let asked = peers::ask_again(seen, STALE);
-        return Decision::act(seen, memory, because, asked).wake_by(again.max(seen.now + STALE));
+        let asked = peers::ask_again(seen, MAX_ANSWER_AGE);
+        return Decision::act(seen, memory, because, asked).wake_by(again.max(seen.now + MAX_ANSWER_AGE));
     }
     let task = Task::RestartInPlace { epoch, closed: false };
     Decision::act(seen, memory, Reason::RecoverBackup, [Step::Begin(task)])
@@ -93,7 +101,7 @@ pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
 
 /// Returns a message if the cluster has newer data than this backup: in a member whose server runs,
 /// or according to the store.
-fn goes_further(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<String> {
+fn newer_data_elsewhere(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<String> {
     let runs = seen.peers.iter().find(|(_, peer)| {
         matches!(&peer.answer, PeerReply::Answered(_, answer) if answer.position.is_some() || answer.primary)
     });

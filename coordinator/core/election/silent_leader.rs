@@ -11,12 +11,12 @@ use config::{NodeName, SynchronousMode};
 use dcs::{ClusterView, Epoch, Moment, SyncState, Versioned};
 
 use crate::decision::Decision;
-use crate::election::better_placed;
+use crate::election::better_candidate;
 use crate::election::candidates::own_obstacle;
-use crate::election::checks::newly_listed;
+use crate::election::checks::wait_after_registration;
 use crate::memory::Memory;
 use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
-use crate::peers::{STALE, ask, ask_again, unanswered};
+use crate::peers::{MAX_ANSWER_AGE, ask, ask_again, without_recent_answer};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::{candidate, primary};
@@ -31,7 +31,7 @@ const MEMBERS: usize = 3;
 pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
     let timeout = seen.settings.failover.failure_timeout;
     let host = &seen.leader_host;
-    let silent = host.silence.as_ref().filter(|silence| silence.lasts(seen.now, timeout));
+    let silent = host.silence.as_ref().filter(|silence| silence.has_lasted(seen.now, timeout));
     let absent = host.fencer.as_ref().map(|answer| &answer.leader);
     let Some(leader) = silent.map(|silence| &silence.leader).or(absent) else {
         return Cow::Borrowed(seen);
@@ -43,7 +43,7 @@ pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
 }
 
 /// Returns when the leader has been silent for long enough. `None` if this node hears it.
-pub fn due(seen: &Observation, name: &NodeName) -> Option<Moment> {
+pub fn timeout_end(seen: &Observation, name: &NodeName) -> Option<Moment> {
     let silence = seen.leader_host.silence.as_ref().filter(|silence| silence.leader == *name)?;
     let timeout = seen.settings.failover.failure_timeout;
     (!timeout.is_zero()).then(|| silence.since + timeout)
@@ -51,42 +51,42 @@ pub fn due(seen: &Observation, name: &NodeName) -> Option<Moment> {
 
 /// Replaces the leader `name` if its host is silent, enough other members confirm this, and this
 /// standby is the best candidate. Returns `None` if the leader must be followed.
-pub fn replace(seen: &Observation, memory: &Memory, name: &NodeName) -> Option<Decision> {
-    let silent_since = due(seen, name).filter(|due| seen.now >= *due)?;
+pub fn replace_leader(seen: &Observation, memory: &Memory, name: &NodeName) -> Option<Decision> {
+    let silent_since = timeout_end(seen, name).filter(|due| seen.now >= *due)?;
     let view = seen.view();
     let key = view.leader.as_ref().filter(|key| key.name == *name && key.lease != 0)?;
-    let sync = replaceable(seen, memory, &view, name)?;
-    let mut open = unanswered(seen, &view, silent_since);
+    let sync = record_for_replacement(seen, memory, &view, name)?;
+    let mut open = without_recent_answer(seen, &view, silent_since);
     open.remove(name);
     if !open.is_empty() {
         let asked = ask(seen, open);
         return Some(Decision::act(seen, memory.clone(), Reason::LeaderSilent(name.clone()), asked));
     }
-    let better = || better_placed(seen, &view).or_else(|| candidate::votes(seen, &view));
-    if !confirmed(seen, &view, name, key.epoch) || better().is_some() {
+    let better = || better_candidate(seen, &view).or_else(|| candidate::quorum_obstacle(seen, &view));
+    if !is_silence_confirmed(seen, &view, name, key.epoch) || better().is_some() {
         return None;
     }
-    if let Some(decision) = failsafe::without_votes(seen, memory) {
+    if let Some(decision) = failsafe::ask_for_votes(seen, memory) {
         return Some(decision);
     }
     let mut memory = memory.clone();
     memory.lease.replaced_leader_at = Some(seen.now);
     let remove = Step::RemoveLeader { leader: key.clone(), sync: Some(sync.clone()) };
-    let steps = [remove, timeline::acquire(seen, &memory)];
+    let steps = [remove, timeline::acquire_step(seen, &memory)];
     Some(Decision::act(seen, memory, Reason::ReplaceLeader(name.clone()), steps))
 }
 
 /// Returns the sync record if this node may replace the leader `name` before its lease ends. All
 /// commits of that leader must wait for standbys, and every member must run matriarch.
-fn replaceable<'a>(
+fn record_for_replacement<'a>(
     seen: &Observation,
     memory: &Memory,
     view: &'a ClusterView,
     name: &NodeName,
 ) -> Option<&'a Versioned<SyncState>> {
     // Without votes, the old leader may continue for longer than its lease in failsafe mode.
-    let failsafe =
-        failsafe::bound(seen).is_some() || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
+    let failsafe = failsafe::own_promise(seen).is_some()
+        || FailsafeVoters::of(view).is_some_and(|voters| !voters.majority);
     let usual = primary::mode(seen) != SynchronousMode::Off
         && seen.store.reachable
         && seen.store.restored.is_none()
@@ -96,17 +96,18 @@ fn replaceable<'a>(
     let able = || {
         seen.standby().is_some()
             && own_obstacle(seen, view, false).is_none()
-            && memory.waits(seen.now, |task| matches!(task, Task::Promote { .. })).is_none()
-            && newly_listed(seen, memory).is_none()
+            && memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })).is_none()
+            && wait_after_registration(seen, memory).is_none()
             && store_rollback::member_with_later_timeline(seen, memory, view).is_none()
     };
-    let sync = view.sync.as_ref().filter(|sync| candidate::leads(&sync.value, name.as_str()))?;
+    let sync =
+        view.sync.as_ref().filter(|sync| candidate::is_leader_in_record(&sync.value, name.as_str()))?;
     (usual && !failsafe && able()).then_some(sync)
 }
 
 /// True if a majority of the members hears nothing from the leader of this epoch, and no member that
 /// answers hears it.
-fn confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epoch) -> bool {
+fn is_silence_confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epoch) -> bool {
     let mut silent = 1;
     for other in view.members.keys().filter(|other| **other != seen.me.name && *other != name) {
         match seen.peers.get(other).map(|peer| &peer.answer) {
@@ -119,10 +120,10 @@ fn confirmed(seen: &Observation, view: &ClusterView, name: &NodeName, epoch: Epo
 }
 
 /// How soon the members are asked again if they did not confirm the silence.
-pub fn wake(seen: &Observation, name: &NodeName, decision: Decision) -> Decision {
-    match due(seen, name) {
+pub fn next_question_time(seen: &Observation, name: &NodeName, decision: Decision) -> Decision {
+    match timeout_end(seen, name) {
         Some(due) if seen.now < due => decision.wake_by(due),
-        Some(_) => decision.wake_by(seen.now + STALE),
+        Some(_) => decision.wake_by(seen.now + MAX_ANSWER_AGE),
         None => decision,
     }
 }
@@ -139,21 +140,22 @@ pub fn is_replaceable(seen: &Observation) -> bool {
 
 /// How long a leader tries to remove all standbys from the sync record, after an operator has changed
 /// `synchronous_standby_names`.
-const UNCOVERED: Duration = Duration::from_millis(500);
+const SYNC_RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Stops a leader whose commits do not wait for the standbys of the sync record, if it cannot change
 /// that record. These standbys could replace it while it still confirms commits. Members that let it
 /// go on in failsafe mode do not replace it.
 pub fn stop_if_uncovered(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    let is_late = seen.now.since(memory.sync.uncovered_since?) >= UNCOVERED || !seen.store.answers();
-    let may_be_replaced = seen.store.restored.is_none() && !failsafe::goes_on(seen);
+    let is_late =
+        seen.now.since(memory.sync.uncovered_since?) >= SYNC_RECORD_TIMEOUT || !seen.store.is_available();
+    let may_be_replaced = seen.store.restored.is_none() && !failsafe::may_continue(seen);
     (is_late && may_be_replaced)
         .then(|| step_down::give_up(seen, memory.clone(), Reason::StandbyNamesChanged))
 }
 
 /// Lets a leader without the store ask the other members. If none answers, one of them may lead.
 pub fn ask_if_cut_off(seen: &Observation, mut decision: Decision) -> Decision {
-    if seen.store.answers() || !is_replaceable(seen) {
+    if seen.store.is_available() || !is_replaceable(seen) {
         return decision;
     }
     decision.steps.extend(ask_again(seen, CUT_OFF));
@@ -164,7 +166,11 @@ pub fn ask_if_cut_off(seen: &Observation, mut decision: Decision) -> Decision {
 /// then have replaced it. `None` while the members are being asked.
 #[must_use]
 pub fn is_cut_off(seen: &Observation) -> Option<bool> {
-    if !seen.holds_lease() || seen.store.answers() || !is_replaceable(seen) || failsafe::goes_on(seen) {
+    if !seen.holds_lease()
+        || seen.store.is_available()
+        || !is_replaceable(seen)
+        || failsafe::may_continue(seen)
+    {
         return Some(false);
     }
     let view = seen.view();

@@ -21,27 +21,27 @@ use crate::task::{StopMode, Task};
 use crate::{peers, step_down};
 
 /// A leader without usable data stops Postgres and releases the lease (P242).
-pub fn without_data(seen: &Observation, memory: Memory, why: &str) -> Decision {
+pub fn release_without_data(seen: &Observation, memory: Memory, why: &str) -> Decision {
     give_up(seen, memory, Reason::CannotStart(String::from(why)))
 }
 
 /// Postgres stopped while this node holds the lease. Restarts it here if recovery is quick enough;
 /// otherwise lets another member lead.
-pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
+pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
     let DataDirState::Present(control) = &seen.storage.data else {
-        return without_data(seen, memory, "the data directory is not usable");
+        return release_without_data(seen, memory, "the data directory is not usable");
     };
-    if let Some(obstacle) = stale_key::overtaken(seen, &seen.view(), control) {
+    if let Some(obstacle) = stale_key::key_obstacle(seen, &seen.view(), control) {
         return give_up(seen, memory, Reason::LeaseWithoutRight(obstacle));
     }
     if control.recovery_signal {
-        return restored_backup::lead(seen, memory, epoch);
+        return restored_backup::recover_as_leader(seen, memory, epoch);
     }
-    let failed = memory.failed(|task| {
+    let failed = memory.last_failure(|task| {
         matches!(task, Task::RestartInPlace { .. } | Task::StartStandby { .. } | Task::FirstStart { .. })
     });
     if let Some(failure) = failed {
-        if let Some(name) = candidates::complete_candidate(seen) {
+        if let Some(name) = candidates::candidate_with_all_wal(seen) {
             return give_up(seen, memory, Reason::CandidateReady(name));
         }
         let because = Reason::CannotStart(failure.what.clone());
@@ -66,11 +66,11 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         return give_up(seen, memory, Reason::CannotStart(String::from(RESTORED)));
     }
     if control.standby_signal {
-        return standby_ended(seen, memory);
+        return restart_standby(seen, memory);
     }
     let asked = peers::poll_members(seen);
-    if too_slow(seen, control) {
-        if let Some(name) = candidates::complete_candidate(seen) {
+    if is_recovery_too_slow(seen, control) {
+        if let Some(name) = candidates::candidate_with_all_wal(seen) {
             return give_up(seen, memory, Reason::CandidateReady(name));
         }
         let because =
@@ -87,7 +87,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         // Postgres must not take writes until the store has confirmed the lease.
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
-    let because = match too_slow(seen, control) {
+    let because = match is_recovery_too_slow(seen, control) {
         true => Reason::NoOtherCandidate { obstacles: candidates::obstacles_text(seen) },
         false => Reason::CrashRestart { to_recover: control.to_recover },
     };
@@ -96,7 +96,7 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
         ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery => {
             Task::StartStandby { upstream: None }
         }
-        _ => Task::RestartInPlace { epoch, closed: client_gate::closes(seen) },
+        _ => Task::RestartInPlace { epoch, closed: client_gate::must_close(seen) },
     };
     let steps = [Step::Begin(start)].into_iter().chain(asked);
     Decision::act(seen, memory, because, steps)
@@ -104,35 +104,35 @@ pub fn stopped(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
 
 /// Restarts a standby that stopped before its promotion. Restores the old sync record, so that the
 /// members named there can still lead.
-fn standby_ended(seen: &Observation, memory: Memory) -> Decision {
+fn restart_standby(seen: &Observation, memory: Memory) -> Decision {
     let start = Step::Begin(Task::StartStandby { upstream: None });
-    let steps = candidate::put_back(seen, &memory).into_iter().chain([start]);
+    let steps = candidate::restore_record(seen, &memory).into_iter().chain([start]);
     Decision::act(seen, memory, Reason::StandbyEnded, steps)
 }
 
 /// Maximum time for a restart in place while another member has all WAL of the crashed server. If
 /// it takes longer, a failover is faster and loses no data.
-pub const TAKEOVER: Duration = Duration::from_secs(2);
+pub const MAX_RESTART_TIME: Duration = Duration::from_secs(2);
 
 /// Estimated recovery time: the WAL since the last redo point, divided by the replay rate.
-pub fn recovery(control: &ControlData) -> Duration {
+pub fn estimated_recovery_time(control: &ControlData) -> Duration {
     Duration::from_millis(control.to_recover.saturating_mul(1000) / control.recovery_rate.max(1))
 }
 
 /// True if the estimated recovery takes longer than `primary_start_timeout` (at least 1 s).
-fn too_slow(seen: &Observation, control: &ControlData) -> bool {
+fn is_recovery_too_slow(seen: &Observation, control: &ControlData) -> bool {
     let budget = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
-    seen.settings.failover.primary_start_timeout.is_zero() || recovery(control) > budget
+    seen.settings.failover.primary_start_timeout.is_zero() || estimated_recovery_time(control) > budget
 }
 
 /// How long to wait for a postmaster that was stopped by a signal (`SIGSTOP`): it may be continued
 /// soon.
-const FROZEN: Duration = Duration::from_secs(1);
+const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The postmaster runs, but SQL does not answer. Waits `primary_start_timeout` during crash
 /// recovery, otherwise that or `ttl`, whichever is shorter (at least 1 s). Waits 1 s if a signal
 /// stopped the postmaster.
-pub fn silent(seen: &Observation, memory: Memory) -> Decision {
+pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     // A promotion needs a login, so only a primary can continue without one.
     let primary = matches!(&seen.storage.data, DataDirState::Present(control) if !control.standby_signal);
     if let Some(why) = seen.postgres.locked_out.clone().filter(|_| primary) {
@@ -141,11 +141,11 @@ pub fn silent(seen: &Observation, memory: Memory) -> Decision {
     let frozen = seen.postgres.frozen;
     let recovers = matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
-    let patience = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
+    let time_limit = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
     let budget = match frozen {
-        true => FROZEN,
-        false if recovers && primary => patience,
-        false => patience.min(seen.settings.ttl),
+        true => FROZEN_TIMEOUT,
+        false if recovers && primary => time_limit,
+        false => time_limit.min(seen.settings.ttl),
     };
     let spent = seen.now.since(since) >= budget;
     if spent && candidates::has_candidate(seen) {

@@ -17,10 +17,10 @@ use crate::task::StopMode;
 use crate::{peers, step_down};
 
 /// Pause before the other members are asked again if one can take over.
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns what is missing while this node waits for the operator to ask for a new copy.
-pub fn holds<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a String> {
+pub fn waits_for_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a String> {
     let asked_for = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }));
     let idle = seen.postgres.process == ProcessState::Gone && !seen.holds_lease();
     seen.storage.disk.deleted.as_ref().filter(|_| idle && !asked_for)
@@ -28,7 +28,7 @@ pub fn holds<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a String> {
 
 /// Decides while this node holds the lease and Postgres still runs. A fast shutdown sends the
 /// remaining WAL to the standbys.
-pub fn lead(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
+pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
     let because = Reason::VanishedHandOver(what.into());
     if !candidates::has_candidate(seen) {
         let alone = |obstacles| Reason::VanishedAlone { what: what.into(), obstacles };
@@ -46,17 +46,17 @@ pub fn wait_for_candidate(
     asking: Reason,
     alone: impl FnOnce(String) -> Reason,
 ) -> Decision {
-    let (mut memory, mut steps) = (memory, Vec::from_iter(peers::ask_again(seen, AGAIN)));
+    let (mut memory, mut steps) = (memory, Vec::from_iter(peers::ask_again(seen, POLL_INTERVAL)));
     // Keep the sync record current, because it decides which members may lead.
     if let (Some(held), Some(running)) = (seen.lease, &seen.postgres.running)
         && seen.store.reachable
         && running.standby.is_none()
     {
-        steps.extend(primary::keep(seen, &mut memory, &seen.view(), held.epoch, running).steps);
+        steps.extend(primary::next_steps(seen, &mut memory, &seen.view(), held.epoch, running).steps);
     }
-    let because = match peers::all_asked(seen, AGAIN * 3) {
+    let because = match peers::all_asked(seen, POLL_INTERVAL * 3) {
         true => alone(candidates::obstacles_text(seen)),
         false => asking,
     };
-    Decision::act(seen, memory, because, steps).wake_by(seen.now + AGAIN)
+    Decision::act(seen, memory, because, steps).wake_by(seen.now + POLL_INTERVAL)
 }

@@ -15,37 +15,37 @@ use crate::reason::Reason;
 use crate::step::Step;
 
 /// Pause before the other members are asked again for free disk space.
-const AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// After this node gave leadership away, it waits this long before it does so again for the same
 /// reason.
-const CALM: Duration = Duration::from_secs(60);
+const MIN_HANDOVER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Hands leadership to a member that has free disk space, if there is one.
 pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    let lately = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < CALM);
+    let lately = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < MIN_HANDOVER_INTERVAL);
     if !seen.storage.disk.full || lately || !candidates::candidate_has_space(seen) {
         return None;
     }
     let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };
     let mut memory = memory.clone();
     memory.intent = Some(intent);
-    Some(handover::go_on(seen, memory, None, None, seen.now))
+    Some(handover::next_step(seen, memory, None, None, seen.now))
 }
 
 /// Returns the reason that a leader without free disk space reports.
-pub fn alone(seen: &Observation) -> Option<Reason> {
-    seen.storage.disk.full.then(|| match peers::all_asked(seen, AGAIN * 2) {
+pub fn reason_without_candidate(seen: &Observation) -> Option<Reason> {
+    seen.storage.disk.full.then(|| match peers::all_asked(seen, POLL_INTERVAL * 2) {
         true => Reason::NoRoom { obstacles: candidates::obstacles_text(seen) },
         false => Reason::NoRoomHandOver,
     })
 }
 
 /// Asks if another member has free disk space.
-pub fn ask(seen: &Observation) -> Option<Step> {
-    if seen.storage.disk.full { peers::ask_again(seen, AGAIN) } else { None }
+pub fn ask_for_space(seen: &Observation) -> Option<Step> {
+    if seen.storage.disk.full { peers::ask_again(seen, POLL_INTERVAL) } else { None }
 }
 
 /// Returns when to ask again.
-pub fn again(seen: &Observation) -> Option<Moment> {
-    seen.storage.disk.full.then(|| seen.now + AGAIN)
+pub fn next_question_time(seen: &Observation) -> Option<Moment> {
+    seen.storage.disk.full.then(|| seen.now + POLL_INTERVAL)
 }

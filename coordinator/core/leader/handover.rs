@@ -11,10 +11,10 @@ use config::NodeName;
 use dcs::{Lsn, Moment, Revision};
 
 use crate::decision::Decision;
-use crate::election::candidates::holders;
+use crate::election::candidates::members_with_wal;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::Observation;
-use crate::peers::{ask, no_member_to_ask, unanswered};
+use crate::peers::{ask, no_member_to_ask, without_recent_answer};
 use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::step::Step;
@@ -23,13 +23,13 @@ use crate::sync::client_gate;
 use crate::task::{StopMode, Task};
 
 /// How long a stopped leader waits for a candidate to confirm the last checkpoint.
-const CONFIRM: Duration = Duration::from_secs(3);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before members are asked again if they have the last checkpoint.
-const REPEAT: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the reason for a handover that no request in the store asked for.
-fn without_request(seen: &Observation) -> Reason {
-    match seen.me.withheld.first() {
+fn reason_without_request(seen: &Observation) -> Reason {
+    match seen.me.leader_obstacles.first() {
         _ if seen.requests.shutdown.is_some() => Reason::Stopping,
         Some(why) => Reason::Withheld(why.clone()),
         None if seen.storage.disk.full => Reason::NoRoomHandOver,
@@ -38,7 +38,7 @@ fn without_request(seen: &Observation) -> Reason {
 }
 
 /// Continues a handover in each cycle, until the lease is released or the attempt is abandoned.
-pub fn go_on(
+pub fn next_step(
     seen: &Observation,
     mut memory: Memory,
     revision: Option<Revision>,
@@ -47,7 +47,7 @@ pub fn go_on(
 ) -> Decision {
     let because = match revision {
         Some(_) => Reason::HandOver { to: candidate.map(ToString::to_string) },
-        None => without_request(seen),
+        None => reason_without_request(seen),
     };
     if seen.postgres.process != ProcessState::Gone {
         let kept = seen.jobs.ended.as_ref().and_then(|ended| ended.kept.clone());
@@ -58,31 +58,31 @@ pub fn go_on(
             let steps = [Step::ClearFailover { revision }];
             return Decision::act(seen, memory, Reason::HandOverImpossible(why), steps);
         }
-        if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Stop(_))) {
+        if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Stop(_))) {
             let again = failure.again;
             return Decision::wait(seen, memory, because).wake_by(again);
         }
-        let failed = memory.failed(|task| matches!(task, Task::Stop(_))).is_some();
+        let failed = memory.last_failure(|task| matches!(task, Task::Stop(_))).is_some();
         // A node that must not lead stops at once, without the checkpoint before it: clients could
         // write meanwhile.
-        let withheld = revision.is_none() && !seen.me.withheld.is_empty();
+        let withheld = revision.is_none() && !seen.me.leader_obstacles.is_empty();
         let mode = if failed || withheld { StopMode::Fast } else { StopMode::Handover };
         return Decision::act(seen, memory, because, [Step::Begin(Task::Stop(mode))]);
     }
     let control = match &seen.storage.data {
         DataDirState::Present(control) => control,
-        DataDirState::Unseen => return Decision::wait(seen, memory, because),
+        DataDirState::NotRead => return Decision::wait(seen, memory, because),
         _ => return step_down::release(seen, memory, because, None),
     };
     if control.state != ControlState::ShutDown {
-        return unclean(seen, memory, revision, because);
+        return after_unclean_stop(seen, memory, revision, because);
     }
     if let Some(to) = successor(seen, control, candidate) {
         return step_down::release(seen, memory, Reason::HandOverLease { to }, Some(control.checkpoint));
     }
     let stopped = seen.jobs.ended.as_ref().map_or(since, |ended| ended.at).max(since);
-    if seen.now.since(stopped) >= CONFIRM || no_member_to_ask(seen) {
-        return unconfirmed(seen, memory, revision, control.checkpoint);
+    if seen.now.since(stopped) >= CONFIRM_TIMEOUT || no_member_to_ask(seen) {
+        return without_confirmation(seen, memory, revision, control.checkpoint);
     }
     if let Some(StopIntent::HandOver { since, .. }) = &mut memory.intent
         && seen.jobs.ended.is_some()
@@ -91,15 +91,15 @@ pub fn go_on(
         *since = stopped;
     }
     let view = seen.view();
-    let open = unanswered(seen, &view, seen.now - REPEAT);
-    Decision::act(seen, memory, Reason::WaitForCandidate, ask(seen, open)).wake_by(seen.now + REPEAT)
+    let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
+    Decision::act(seen, memory, Reason::WaitForCandidate, ask(seen, open)).wake_by(seen.now + POLL_INTERVAL)
 }
 
 /// Returns a member that can lead and has this server's last checkpoint: the named candidate, or
 /// the preferred member.
 fn successor(seen: &Observation, control: &ControlData, candidate: Option<&str>) -> Option<NodeName> {
     let end = control.end.unwrap_or(Lsn(control.checkpoint.0.saturating_add(1)));
-    let mut holders = holders(seen, control.timeline, end).into_iter();
+    let mut holders = members_with_wal(seen, control.timeline, end).into_iter();
     holders.find(|holder| candidate.is_none_or(|name| holder.as_str() == name))
 }
 
@@ -114,7 +114,12 @@ pub fn next_leader(seen: &Observation, memory: &Memory) -> Option<NodeName> {
 }
 
 /// Postgres did not stop cleanly. Abandons a switchover; a shutdown continues.
-fn unclean(seen: &Observation, memory: Memory, revision: Option<Revision>, because: Reason) -> Decision {
+fn after_unclean_stop(
+    seen: &Observation,
+    memory: Memory,
+    revision: Option<Revision>,
+    because: Reason,
+) -> Decision {
     match revision {
         None => step_down::release_unpromoted(seen, memory, because),
         Some(revision) => abandon(seen, memory, revision, "Postgres did not shut down cleanly"),
@@ -123,9 +128,14 @@ fn unclean(seen: &Observation, memory: Memory, revision: Option<Revision>, becau
 
 /// No member confirmed the last checkpoint. Abandons a switchover. A shutdown writes its position
 /// to the store and releases the lease, so that no member behind that position can lead.
-fn unconfirmed(seen: &Observation, memory: Memory, revision: Option<Revision>, checkpoint: Lsn) -> Decision {
+fn without_confirmation(
+    seen: &Observation,
+    memory: Memory,
+    revision: Option<Revision>,
+    checkpoint: Lsn,
+) -> Decision {
     match revision {
-        None => step_down::release(seen, memory, without_request(seen), Some(checkpoint)),
+        None => step_down::release(seen, memory, reason_without_request(seen), Some(checkpoint)),
         Some(revision) => abandon(seen, memory, revision, "no candidate has the last checkpoint"),
     }
 }
@@ -138,7 +148,10 @@ fn abandon(seen: &Observation, mut memory: Memory, revision: Revision, why: &str
     let steps: Vec<Step> = match seen.lease {
         Some(held) => {
             alloc::vec![
-                Step::Begin(Task::RestartInPlace { epoch: held.epoch, closed: client_gate::closes(seen) }),
+                Step::Begin(Task::RestartInPlace {
+                    epoch: held.epoch,
+                    closed: client_gate::must_close(seen)
+                }),
                 Step::ClearFailover { revision }
             ]
         }

@@ -13,17 +13,18 @@ use crate::obstacle::Obstacle;
 use crate::step::Step;
 use crate::store_rollback;
 use crate::sync::candidate::{
-    alone, answer, leads, loss_accepted, membership, names, needed, record, voters, votes,
+    answer, is_in_record, is_leader_in_record, is_only_candidate, loss_accepted, membership_obstacle,
+    quorum_obstacle, sync_record, voters, votes_needed,
 };
 use crate::sync::primary;
 
 /// Maximum age of an answer when a node that holds the lease checks its right to be promoted.
-const FRESH: Duration = Duration::from_secs(2);
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(2);
 
 /// Returns the needed voters that may still acknowledge commits of the old leader. If its key was
 /// deleted or its lease revoked, it can write until that lease would have expired. Empty if enough
 /// other voters have switched to this node.
-fn turning(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
+fn voters_on_old_leader(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<NodeName> {
     let outlived = memory.lease.held_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
     let Some(held) = seen.lease.filter(|_| !outlived) else { return BTreeSet::new() };
     // Patroni members do not report which leader they replicate from. Count them as already
@@ -35,7 +36,7 @@ fn turning(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<
     };
     let (turned, turning): (BTreeSet<&NodeName>, BTreeSet<&NodeName>) =
         voters(seen, view).partition(replicates_from_epoch);
-    let enough = u32::try_from(turned.len()).unwrap_or(u32::MAX) >= needed(seen, view);
+    let enough = u32::try_from(turned.len()).unwrap_or(u32::MAX) >= votes_needed(seen, view);
     if enough { BTreeSet::new() } else { turning.into_iter().cloned().collect() }
 }
 
@@ -43,87 +44,97 @@ fn turning(seen: &Observation, memory: &Memory, view: &ClusterView) -> BTreeSet<
 #[derive(Debug)]
 pub enum PromotionCheck {
     /// It can be promoted now.
-    Has,
+    Allowed,
     /// First write this sync record, which allows only this node to lead. It will have commits that
     /// no other member has.
-    After(Step),
+    AllowedAfter(Step),
     /// First ask the other members again.
-    Asks,
+    AskMembers,
     /// Wait until these standbys no longer replicate from the old leader.
-    Awaits(BTreeSet<NodeName>),
+    WaitForVoters(BTreeSet<NodeName>),
     /// Wait: the watched view does not show our last write yet.
-    Waits,
+    Wait,
     /// It must not be promoted, because it may lack commits.
     Refused(Obstacle),
 }
 
 /// Decides if a standby whose node holds the lease may be promoted.
 #[must_use]
-pub fn to_promote(seen: &Observation, memory: &Memory, view: &ClusterView) -> PromotionCheck {
+pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> PromotionCheck {
     let guard = view.sync.as_ref().map(|sync| sync.revision);
     if let Some(obstacle) = store_rollback::obstacle(seen, view, seen.lease.map(|held| held.epoch)) {
         return PromotionCheck::Refused(obstacle);
     }
-    let Some(record) = record(seen, view) else {
+    let Some(record) = sync_record(seen, view) else {
         return match primary::mode(seen) {
             // The replaced leader may still wait for standbys, because it does not know the new mode.
-            SynchronousMode::Off if replaced_lately(seen, memory) => PromotionCheck::Waits,
-            SynchronousMode::Off => PromotionCheck::Has,
-            _ if primary::behind(seen, view) || precedes(view, seen) => PromotionCheck::Waits,
-            _ => PromotionCheck::After(primary::alone(seen, guard, None)),
+            SynchronousMode::Off if has_replaced_live_leader(seen, memory) => PromotionCheck::Wait,
+            SynchronousMode::Off => PromotionCheck::Allowed,
+            _ if primary::is_view_stale(seen, view) || is_view_older_than_lease(view, seen) => {
+                PromotionCheck::Wait
+            }
+            _ => PromotionCheck::AllowedAfter(primary::record_without_standbys(seen, guard, None)),
         };
     };
     // The write that removed the replaced leader's key has changed the record's revision.
-    if primary::behind(seen, view) || replaced_lately(seen, memory) && precedes(view, seen) {
-        return PromotionCheck::Waits;
+    if primary::is_view_stale(seen, view)
+        || has_replaced_live_leader(seen, memory) && is_view_older_than_lease(view, seen)
+    {
+        return PromotionCheck::Wait;
     }
-    if let Some(obstacle) = membership(seen, view, &seen.me.name) {
+    if let Some(obstacle) = membership_obstacle(seen, view, &seen.me.name) {
         return PromotionCheck::Refused(obstacle);
     }
-    if alone(record, seen.me.name.as_str()) && !primary::in_doubt(seen, view) {
-        return PromotionCheck::Has;
+    if is_only_candidate(record, seen.me.name.as_str()) && !primary::is_write_pending(seen, view) {
+        return PromotionCheck::Allowed;
     }
-    match votes(seen, view) {
-        Some(_) if stale(seen, view, record) => return PromotionCheck::Asks,
+    match quorum_obstacle(seen, view) {
+        Some(_) if lacks_answers(seen, view, record) => return PromotionCheck::AskMembers,
         Some(obstacle) => return PromotionCheck::Refused(obstacle),
-        None if needed(seen, view) > 0 && stale(seen, view, record) => return PromotionCheck::Asks,
+        None if votes_needed(seen, view) > 0 && lacks_answers(seen, view, record) => {
+            return PromotionCheck::AskMembers;
+        }
         None => {}
     }
-    let turning = turning(seen, memory, view);
+    let turning = voters_on_old_leader(seen, memory, view);
     if !turning.is_empty() {
-        return PromotionCheck::Awaits(turning);
+        return PromotionCheck::WaitForVoters(turning);
     }
-    PromotionCheck::After(primary::alone(seen, guard, whole(seen, view, record)))
+    PromotionCheck::AllowedAfter(primary::record_without_standbys(
+        seen,
+        guard,
+        first_lossless_timeline(seen, view, record),
+    ))
 }
 
 /// True if this node replaced a leader whose lease may still be valid.
-fn replaced_lately(seen: &Observation, memory: &Memory) -> bool {
+fn has_replaced_live_leader(seen: &Observation, memory: &Memory) -> bool {
     memory.lease.replaced_leader_at.is_some_and(|at| seen.now.since(at) < seen.settings.ttl)
 }
 
 /// True if the view is older than the lease. It does not show writes made with the lease.
-fn precedes(view: &ClusterView, seen: &Observation) -> bool {
+fn is_view_older_than_lease(view: &ClusterView, seen: &Observation) -> bool {
     seen.lease.is_some_and(|held| view.revision.0 < held.epoch.0)
 }
 
 /// Returns the first timeline since which no failover has lost an acknowledged commit. `None` if
 /// this promotion may lose some.
-fn whole(seen: &Observation, view: &ClusterView, record: &SyncState) -> Option<Timeline> {
+fn first_lossless_timeline(seen: &Observation, view: &ClusterView, record: &SyncState) -> Option<Timeline> {
     let me = seen.me.name.as_str();
     // Votes are not counted if the operator accepts data loss.
-    let voted = record.quorum == 0 || leads(record, me) || !loss_accepted(view, me);
+    let voted = record.quorum == 0 || is_leader_in_record(record, me) || !loss_accepted(view, me);
     let own = seen.postgres.running.as_ref().map(|running| running.timeline);
-    record.whole.or(own).filter(|_| names(record, me) && voted)
+    record.whole.or(own).filter(|_| is_in_record(record, me) && voted)
 }
 
 /// True if a member of the sync record was not asked recently, or has not answered yet.
-fn stale(seen: &Observation, view: &ClusterView, record: &SyncState) -> bool {
+fn lacks_answers(seen: &Observation, view: &ClusterView, record: &SyncState) -> bool {
     let others = view.members.iter().filter(|(name, member)| {
-        **name != seen.me.name && member.api_url.is_some() && names(record, name.as_str())
+        **name != seen.me.name && member.api_url.is_some() && is_in_record(record, name.as_str())
     });
     others.into_iter().any(|(name, _)| {
-        seen.peers
-            .get(name)
-            .is_none_or(|peer| seen.now.since(peer.asked) > FRESH || peer.answer == PeerReply::Waiting)
+        seen.peers.get(name).is_none_or(|peer| {
+            seen.now.since(peer.asked) > MAX_ANSWER_AGE || peer.answer == PeerReply::Waiting
+        })
     })
 }

@@ -40,25 +40,25 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         return decision;
     }
     if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
-        return handover::go_on(seen, memory, revision, candidate.as_deref(), since);
+        return handover::next_step(seen, memory, revision, candidate.as_deref(), since);
     }
     if let Some(StopIntent::GiveUp(because)) = memory.intent.clone() {
         return give_up(seen, memory, because);
     }
-    if let Some(why) = seen.me.withheld.first().filter(|_| seen.store.reachable) {
-        if let Some(until) = fencer_starts(seen, &memory) {
+    if let Some(why) = seen.me.leader_obstacles.first().filter(|_| seen.store.reachable) {
+        if let Some(until) = fencer_start_deadline(seen, &memory) {
             return Decision::wait(seen, memory, Reason::Withheld(why.clone())).wake_by(until);
         }
         // A safety setting cannot be applied on this node, so hand leadership to a member that can
         // apply it.
         let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };
         memory.intent = Some(intent);
-        return handover::go_on(seen, memory, None, None, seen.now);
+        return handover::next_step(seen, memory, None, None, seen.now);
     }
     if let Some(what) =
         seen.storage.disk.deleted.as_ref().filter(|_| seen.postgres.process == ProcessState::Postmaster)
     {
-        return data_dir_missing::lead(seen, memory, what);
+        return data_dir_missing::decide_as_leader(seen, memory, what);
     }
     if let (DataDirState::Present(control), ProcessState::Gone) = (&seen.storage.data, seen.postgres.process)
         && let Some(because) = system_id::mismatch(&seen.view(), control)
@@ -67,23 +67,27 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         // lease.
         return give_up(seen, memory, because);
     }
-    let read_again = read_again(seen, &memory);
+    let read_again = unreadable_deadline(seen, &memory);
     match &seen.storage.data {
         _ if read_again.is_some() => {}
-        DataDirState::Empty => return crash::without_data(seen, memory, "the data directory is gone"),
-        DataDirState::Damaged(why) if seen.postgres.process == ProcessState::Postmaster => {
-            return mend(seen, memory, why);
+        DataDirState::Empty => {
+            return crash::release_without_data(seen, memory, "the data directory is gone");
         }
-        DataDirState::Unreadable(why) | DataDirState::Damaged(why) => return unreadable(seen, memory, why),
+        DataDirState::Damaged(why) if seen.postgres.process == ProcessState::Postmaster => {
+            return repair_control_file(seen, memory, why);
+        }
+        DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
+            return handle_unreadable_data(seen, memory, why);
+        }
         DataDirState::Unfinished(_) => {
-            let failed = memory.failed(|task| matches!(task, Task::Initdb | Task::FirstStart { .. }));
+            let failed = memory.last_failure(|task| matches!(task, Task::Initdb | Task::FirstStart { .. }));
             return match failed.map(|failure| failure.what.clone()) {
-                Some(why) => crash::without_data(seen, memory, &why),
-                None => unreadable(seen, memory, "the data directory is not usable"),
+                Some(why) => crash::release_without_data(seen, memory, &why),
+                None => handle_unreadable_data(seen, memory, "the data directory is not usable"),
             };
         }
         DataDirState::Present(_) if seen.settings.standby_cluster.is_some() => {
-            return standby_cluster::lead(seen, memory, epoch);
+            return standby_cluster::decide_as_leader(seen, memory, epoch);
         }
         DataDirState::Present(_)
             if memory.bootstrap.running && seen.postgres.process == ProcessState::Gone =>
@@ -91,7 +95,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
             let steps = [Step::Begin(Task::FirstStart { epoch })];
             return Decision::act(seen, memory, Reason::FoundCluster, steps);
         }
-        DataDirState::Unseen | DataDirState::Present(_) => {}
+        DataDirState::NotRead | DataDirState::Present(_) => {}
     }
     let decision = silent_leader::ask_if_cut_off(seen, run(seen, memory, epoch));
     read_again.into_iter().fold(decision, Decision::wake_by)
@@ -108,22 +112,22 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     }
     match (seen.postgres.process, &seen.postgres.running) {
         (ProcessState::Gone, _) if memory.intent == Some(StopIntent::Resume(epoch)) => {
-            resume::start(seen, memory, epoch)
+            resume::start_primary(seen, memory, epoch)
         }
-        (ProcessState::Gone, _) => crash::stopped(seen, memory, epoch),
-        (_, Some(running)) if running.standby.is_none() => serve(seen, memory, epoch, running),
+        (ProcessState::Gone, _) => crash::handle_stopped_server(seen, memory, epoch),
+        (_, Some(running)) if running.standby.is_none() => run_as_primary(seen, memory, epoch, running),
         // The decision for a standby depends on its control file, which was not read yet.
         (_, Some(_)) if !matches!(seen.storage.data, DataDirState::Present(_)) => {
             Decision::wait(seen, memory, Reason::LookFirst)
         }
         (_, Some(_)) => promote::promote(seen, memory, epoch),
-        (_, None) => crash::silent(seen, memory),
+        (_, None) => crash::handle_silent_server(seen, memory),
     }
 }
 
 /// Returns until when a primary keeps the lease although this node must not lead. After a restart of
 /// the daemon on a loaded host, its fencer may need some time to start, and Postgres to answer.
-fn fencer_starts(seen: &Observation, memory: &Memory) -> Option<Moment> {
+fn fencer_start_deadline(seen: &Observation, memory: &Memory) -> Option<Moment> {
     let taken_back = seen.lease.is_some_and(|held| held.revision.0 != held.epoch.0);
     let until = memory.lease.held_since? + seen.settings.ttl / 3;
     let may_serve = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
@@ -132,20 +136,20 @@ fn fencer_starts(seen: &Observation, memory: &Memory) -> Option<Moment> {
 
 /// How long a running server continues normally although its data directory cannot be read. The
 /// cause may pass, for example if there were too many open files.
-const UNREADABLE: Duration = Duration::from_secs(5);
+const UNREADABLE_GRACE: Duration = Duration::from_secs(5);
 
 /// Returns until when an unreadable data directory of a running server is ignored.
-fn read_again(seen: &Observation, memory: &Memory) -> Option<Moment> {
-    let until = memory.leader.unreadable_since? + UNREADABLE;
+fn unreadable_deadline(seen: &Observation, memory: &Memory) -> Option<Moment> {
+    let until = memory.leader.unreadable_since? + UNREADABLE_GRACE;
     (seen.postgres.process == ProcessState::Postmaster && seen.now < until).then_some(until)
 }
 
 /// The data directory cannot be read, for example because the disk does not answer. A running
 /// primary continues until another member can lead.
-fn unreadable(seen: &Observation, memory: Memory, why: &str) -> Decision {
+fn handle_unreadable_data(seen: &Observation, memory: Memory, why: &str) -> Decision {
     let runs = seen.postgres.process == ProcessState::Postmaster && seen.standby().is_none();
     if !runs || candidates::has_candidate(seen) {
-        return crash::without_data(seen, memory, why);
+        return crash::release_without_data(seen, memory, why);
     }
     let asking = Reason::UnreadableData(String::from(why));
     let alone = |obstacles| Reason::UnreadableAlone { why: String::from(why), obstacles };
@@ -155,7 +159,7 @@ fn unreadable(seen: &Observation, memory: Memory, why: &str) -> Decision {
 /// Repairs the control file of a running primary: a checkpoint writes it again from the server's
 /// memory. If that fails and a member can lead, stops Postgres with a fast shutdown, which sends
 /// all WAL.
-fn mend(seen: &Observation, mut memory: Memory, why: &str) -> Decision {
+fn repair_control_file(seen: &Observation, mut memory: Memory, why: &str) -> Decision {
     let tried = seen.jobs.ended.as_ref().is_some_and(|ended| ended.task == Task::Checkpoint);
     if tried && candidates::has_candidate(seen) {
         let because = Reason::CannotStart(String::from(why));
@@ -169,19 +173,25 @@ fn mend(seen: &Observation, mut memory: Memory, why: &str) -> Decision {
 }
 
 /// Normal cycle of a leader whose Postgres is a running primary.
-fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &RunningPostgres) -> Decision {
+fn run_as_primary(
+    seen: &Observation,
+    mut memory: Memory,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> Decision {
     memory.intent = None;
     memory.election.lease_free_since = None;
     let view = seen.view();
     let waits = || Decision::wait(seen, memory.clone(), Reason::StoreAwayLeaseHolds);
-    let without_store = failsafe::lead(seen, &memory, epoch).or_else(|| (!seen.store.reachable).then(waits));
+    let without_store =
+        failsafe::keep_primary(seen, &memory, epoch).or_else(|| (!seen.store.reachable).then(waits));
     if let Some(mut decision) = without_store {
-        let evict = primary::evict(seen, &mut decision.memory, &view, running);
+        let evict = primary::terminate_foreign_walsenders(seen, &mut decision.memory, &view, running);
         decision.steps.splice(0..0, evict);
         return decision;
     }
     if let Some(failover) = &view.failover {
-        let decision = switchover::consider(seen, &memory, failover);
+        let decision = switchover::handle_request(seen, &memory, failover);
         if let Some(decision) = decision {
             return decision;
         }
@@ -189,30 +199,31 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
     if let Some(decision) = disk_full::hand_over(seen, &memory) {
         return decision;
     }
-    let held_back = match client_gate::judge(seen, &mut memory, &view, epoch, running) {
+    let held_back = match client_gate::check_opening(seen, &mut memory, &view, epoch, running) {
         Some(GateVerdict::Admit) => return client_gate::open(seen, memory),
         Some(GateVerdict::Hold(because)) => Some(because),
         None => None,
     };
-    let mut sync = primary::keep(seen, &mut memory, &view, epoch, running);
+    let mut sync = primary::next_steps(seen, &mut memory, &view, epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
     steps.extend(upkeep::upkeep(seen, &mut memory, epoch, &view, running));
-    steps.extend(disk_full::ask(seen));
-    let decision = match (held_back.or_else(|| disk_full::alone(seen)), seen.store.failover_due) {
-        (Some(because), _) => Decision::act(seen, memory, because, steps),
-        (None, _) if seen.postgres.locked_out.is_some() => {
-            let why = seen.postgres.locked_out.clone().unwrap_or_default();
-            Decision::act(seen, memory, Reason::LockedOut(why), steps)
-        }
-        (None, Some(due)) if due > 0 => Decision::act(seen, memory, Reason::HandOverScheduled, steps)
-            .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),
-        _ if sync.blocked => Decision::act(seen, memory, Reason::NoSynchronousStandby, steps),
-        _ => {
-            let because = switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Leading);
-            Decision::act(seen, memory, because, steps)
-        }
-    };
-    let wakes = [sync.wake, disk_full::again(seen)];
+    steps.extend(disk_full::ask_for_space(seen));
+    let decision =
+        match (held_back.or_else(|| disk_full::reason_without_candidate(seen)), seen.store.failover_due) {
+            (Some(because), _) => Decision::act(seen, memory, because, steps),
+            (None, _) if seen.postgres.locked_out.is_some() => {
+                let why = seen.postgres.locked_out.clone().unwrap_or_default();
+                Decision::act(seen, memory, Reason::LockedOut(why), steps)
+            }
+            (None, Some(due)) if due > 0 => Decision::act(seen, memory, Reason::HandOverScheduled, steps)
+                .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),
+            _ if sync.blocked => Decision::act(seen, memory, Reason::NoSynchronousStandby, steps),
+            _ => {
+                let because = switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Leading);
+                Decision::act(seen, memory, because, steps)
+            }
+        };
+    let wakes = [sync.wake, disk_full::next_question_time(seen)];
     wakes.into_iter().flatten().fold(decision, Decision::wake_by)
 }
 
@@ -236,7 +247,7 @@ mod tests {
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         let (soft, hard) = (seen.now + seen.settings.ttl, seen.now + seen.settings.ttl);
         seen.lease = Some(HeldLease { epoch: Epoch(5), revision: Revision(8), soft, hard });
-        seen.me.withheld.push("matriarch-fencer has not been started yet".to_string());
+        seen.me.leader_obstacles.push("matriarch-fencer has not been started yet".to_string());
         seen.postgres.running = None;
         let mut memory = Memory::default();
         memory.lease.held_since = Some(seen.now);

@@ -21,13 +21,13 @@ use crate::{failsafe, peers, replica, step_down, timeline};
 
 /// First pause before a member is asked again if it now replicates from this node. The pause grows
 /// with time.
-const TURNING: Duration = Duration::from_millis(20);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member that has not switched by then may not reach the store, so this node asks it directly.
 const DETACH_REQUEST_DELAY: Duration = Duration::from_millis(100);
 
 /// A promotion failed and the lease is lost. Stops the server, because Postgres may still complete
 /// the promotion while another member leads.
-pub fn outlives_its_lease(seen: &Observation, memory: &Memory) -> Option<Decision> {
+pub fn stop_failed_promotion(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let ended = seen.jobs.ended.as_ref()?;
     let failed = matches!(ended.task, Task::Promote { .. }) && ended.failure.is_some();
     let lives = seen.postgres.process != ProcessState::Gone;
@@ -38,7 +38,7 @@ pub fn outlives_its_lease(seen: &Observation, memory: &Memory) -> Option<Decisio
 
 /// Promotes a standby under the lease, after the store has confirmed the lease.
 pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
-    if let Some(failure) = memory.waits(seen.now, |task| matches!(task, Task::Promote { .. })) {
+    if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Promote { .. })) {
         // Postgres may still complete a failed promotion. Stop it before the lease is released.
         let because = Reason::CannotStart(failure.what.clone());
         return step_down::give_up(seen, memory, because);
@@ -47,7 +47,7 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
         // Postgres must not take writes until the store has confirmed the lease.
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
-    match failsafe::admitted(seen) {
+    match failsafe::is_in_record(seen) {
         Some(true) => {}
         Some(false) => {
             return step_down::release(
@@ -66,33 +66,33 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
 
 /// Promotes a standby under the lease, unless others may have acknowledged commits that it lacks.
 pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
-    if seen.postgres.running.as_ref().is_some_and(|running| running.insufficient) {
+    if seen.postgres.running.as_ref().is_some_and(|running| running.settings_too_low) {
         return replica::restart_with_larger_limits(seen, &memory);
     }
     let view = seen.view();
-    let right = may_promote::to_promote(seen, &memory, &view);
-    if matches!(right, PromotionCheck::Has | PromotionCheck::After(_))
-        && let Some(decision) = resume::stop(seen, &memory, epoch)
+    let right = may_promote::check(seen, &memory, &view);
+    if matches!(right, PromotionCheck::Allowed | PromotionCheck::AllowedAfter(_))
+        && let Some(decision) = resume::stop_standby(seen, &memory, epoch)
     {
         return decision;
     }
     let promote = timeline::promotion(seen, &memory, epoch);
     match right {
-        PromotionCheck::Has => Decision::act(seen, memory, Reason::PromoteWithLease, promote),
-        PromotionCheck::After(step) => {
+        PromotionCheck::Allowed => Decision::act(seen, memory, Reason::PromoteWithLease, promote),
+        PromotionCheck::AllowedAfter(step) => {
             memory.sync.replaced_record = ReplacedSyncRecord::note(seen, &memory, &view);
             let steps = [step].into_iter().chain(promote);
             Decision::act(seen, memory, Reason::PromoteWithLease, steps)
         }
-        PromotionCheck::Waits => Decision::wait(seen, memory, Reason::PromoteWithLease),
-        PromotionCheck::Asks => {
+        PromotionCheck::Wait => Decision::wait(seen, memory, Reason::PromoteWithLease),
+        PromotionCheck::AskMembers => {
             let asked = peers::ask_again(seen, Duration::from_secs(1));
             Decision::act(seen, memory, Reason::AskOthers, asked)
                 .wake_by(seen.now + Duration::from_millis(500))
         }
-        PromotionCheck::Awaits(mut turning) => {
+        PromotionCheck::WaitForVoters(mut turning) => {
             let held = memory.lease.held_since.map_or(Duration::ZERO, |since| seen.now.since(since));
-            let pause = (held / 5).max(TURNING);
+            let pause = (held / 5).max(FIRST_POLL_INTERVAL);
             let lately =
                 |name: &NodeName| seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < pause);
             turning.retain(|name| !lately(name));

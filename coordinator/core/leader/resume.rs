@@ -21,7 +21,7 @@ use crate::{step_down, timeline};
 
 /// Stops a standby that can continue as primary without a promotion. Returns `None` if it must be
 /// promoted.
-pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decision> {
+pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decision> {
     let (running, _) = seen.standby()?;
     let view = seen.view();
     // Not for the leader of a standby cluster, which replicated from another server. If the sync
@@ -31,9 +31,11 @@ pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
         && seen.store.restored.is_none()
         && memory.sync.replaced_record.is_none();
     // In pause, a stopped server would not be started again.
-    let free = memory.store.known.led == Some(epoch) && !seen.settings.pause && memory.intent != tried(epoch);
+    let free = memory.store.known.led == Some(epoch)
+        && !seen.settings.pause
+        && memory.intent != previous_attempt(epoch);
     let latest = view.claim.timeline == running.timeline
-        && timeline::used(seen, memory, Some(epoch)) <= running.timeline;
+        && timeline::highest_used(seen, memory, Some(epoch)) <= running.timeline;
     // A data directory restored from an old copy lacks WAL that others have on the same timeline.
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
         PeerReply::Answered(_, answer) => answer.position,
@@ -42,38 +44,38 @@ pub fn stop(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option<Decisio
     let complete = answers.chain(view.status.optime).all(|position| position <= running.position);
     // The restart repeats recovery from the last redo point, so it must be short. A promotion needs
     // none.
-    let quick = matches!(&seen.storage.data, DataDirState::Present(control) if crash::recovery(control) <= crash::TAKEOVER);
+    let quick = matches!(&seen.storage.data, DataDirState::Present(control) if crash::estimated_recovery_time(control) <= crash::MAX_RESTART_TIME);
     (free && alone && latest && complete && quick).then(|| {
         let mut memory = memory.clone();
-        memory.intent = tried(epoch);
+        memory.intent = previous_attempt(epoch);
         let mut decision = step_down::stop(seen, memory, Reason::WriteOn, StopMode::Fast);
-        decision.steps.splice(0..0, names(seen, &view));
+        decision.steps.splice(0..0, set_standby_names(seen, &view));
         decision
     })
 }
 
 /// Sets `synchronous_standby_names` to all members that may lead, until the connected standbys are
 /// known. Otherwise the first commits would not wait for any standby.
-fn names(seen: &Observation, view: &ClusterView) -> Option<Step> {
-    let record = primary::mine(seen, view).filter(|record| !record.value.standbys.is_empty())?;
+fn set_standby_names(seen: &Observation, view: &ClusterView) -> Option<Step> {
+    let record = primary::own_record(seen, view).filter(|record| !record.value.standbys.is_empty())?;
     let (names, count) = (record.value.standbys.clone(), record.value.standbys.len());
     let any = primary::mode(seen) == SynchronousMode::Quorum;
-    Some(Step::SetNames(text(&RequiredAcks::of(names, count), any)))
+    Some(Step::SetStandbyNames(text(&RequiredAcks::of(names, count), any)))
 }
 
-const fn tried(epoch: Epoch) -> Option<StopIntent> {
+const fn previous_attempt(epoch: Epoch) -> Option<StopIntent> {
     Some(StopIntent::Resume(epoch))
 }
 
 /// Starts the stopped server as primary. If that fails, starts it as a standby, which is then
 /// promoted.
-pub fn start(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
+pub fn start_primary(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
     if !seen.store.reachable {
         // Postgres must not take writes until the store has confirmed the lease.
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     }
-    let Some(failure) = memory.failed(starts) else {
-        let task = Task::RestartInPlace { epoch, closed: client_gate::closes(seen) };
+    let Some(failure) = memory.last_failure(is_starting) else {
+        let task = Task::RestartInPlace { epoch, closed: client_gate::must_close(seen) };
         return Decision::act(seen, memory, Reason::WriteOn, [Step::Begin(task)]);
     };
     let (again, what) = (failure.again, failure.what.clone());
@@ -87,6 +89,6 @@ pub fn start(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
     }
 }
 
-fn starts(task: &Task) -> bool {
+fn is_starting(task: &Task) -> bool {
     matches!(task, Task::RestartInPlace { .. } | Task::StartStandby { .. })
 }

@@ -9,7 +9,7 @@ use config::NodeName;
 use dcs::ClusterView;
 
 use crate::decision::Decision;
-use crate::election::candidates::own_lag;
+use crate::election::candidates::lag_obstacle;
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
@@ -23,17 +23,17 @@ use crate::{peers, step_down, store_rollback, system_id};
 
 /// How long silent members are asked again before a recovered key is trusted. After a store
 /// restore, operators restart all daemons, and one of them may soon report a later leader.
-const STARTING: Duration = Duration::from_secs(2);
+const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between these questions.
-const AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Takes over the lease if the leader key names this node, unless another member has led since. A
 /// running primary also does so if this node must not lead: it then hands leadership over, and loses
 /// no commit.
 pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     let view = seen.view();
-    if let Some(why) = seen.me.withheld.first().filter(|_| !seen.may_write()) {
-        return hand_back(seen, memory, &view, Reason::NotEligible(Obstacle::Withheld(why.clone())));
+    if let Some(why) = seen.me.leader_obstacles.first().filter(|_| !seen.may_write()) {
+        return release_key(seen, memory, &view, Reason::NotEligible(Obstacle::Withheld(why.clone())));
     }
     let (Some(leader), DataDirState::Present(control)) = (&view.leader, &seen.storage.data) else {
         return Decision::wait(seen, memory, Reason::NothingToOffer);
@@ -41,7 +41,7 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     if let Some(because) = system_id::mismatch(&view, control) {
         return Decision::act(seen, memory, because, [Step::Exit { code: 1 }]);
     }
-    if let Some(obstacle) = overtaken(seen, &view, control) {
+    if let Some(obstacle) = key_obstacle(seen, &view, control) {
         // The key can be wrong: it was written by hand, or an old backup of the store was restored.
         if seen.may_write() && seen.settings.pause {
             return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
@@ -63,7 +63,7 @@ pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
 
 /// Releases a key that this node must not use. The node's own session may keep the key alive, so it
 /// might never expire.
-fn hand_back(seen: &Observation, memory: Memory, view: &ClusterView, because: Reason) -> Decision {
+fn release_key(seen: &Observation, memory: Memory, view: &ClusterView, because: Reason) -> Decision {
     let Some(leader) = &view.leader else { return Decision::wait(seen, memory, because) };
     let mut decision = release(seen, memory, because, None);
     if !decision.steps.is_empty() {
@@ -74,7 +74,7 @@ fn hand_back(seen: &Observation, memory: Memory, view: &ClusterView, because: Re
 
 /// True if the key of an epoch that this node released is back for longer than `ttl`. Then a store
 /// backup was restored, and this node's own session keeps the key alive.
-pub fn key_returned(seen: &Observation, memory: &Memory) -> bool {
+pub fn is_released_key_back(seen: &Observation, memory: &Memory) -> bool {
     let key = seen.store.view.as_ref().and_then(|view| view.leader.as_ref());
     let own =
         key.is_some_and(|leader| leader.name == seen.me.name && Some(leader.epoch) == seen.store.released);
@@ -83,7 +83,7 @@ pub fn key_returned(seen: &Observation, memory: &Memory) -> bool {
 
 /// Returns why this node must not use its leader key: another member was promoted since, or this
 /// node is not in the sync record.
-pub fn overtaken(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<Obstacle> {
+pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<Obstacle> {
     let own = seen.timeline();
     let cluster = view.timeline();
     let key = view.leader.as_ref().map(|leader| leader.epoch);
@@ -99,7 +99,7 @@ pub fn overtaken(seen: &Observation, view: &ClusterView, control: &ControlData) 
         !restored && !ran_as_standby(control) && own < cluster && last != Some(seen.me.name.as_str());
     behind
         .then_some(Obstacle::OldTimeline { own, cluster })
-        .or_else(|| candidate::membership(seen, view, &seen.me.name))
+        .or_else(|| candidate::membership_obstacle(seen, view, &seen.me.name))
 }
 
 /// Asks all members, also those no longer listed, before a recovered key makes this server
@@ -108,19 +108,23 @@ pub fn overtaken(seen: &Observation, view: &ClusterView, control: &ControlData) 
 pub fn ask_members_first(seen: &Observation, memory: &mut Memory) -> Option<Decision> {
     let since = memory.lease.old_key_adopted_at?;
     let later = store_rollback::member_with_later_timeline(seen, memory, &seen.view())
-        .or_else(|| own_lag(seen, &seen.view()));
+        .or_else(|| lag_obstacle(seen, &seen.view()));
     let later = later.map(Reason::LeaseWithoutRight);
-    let mut open = peers::unanswered(seen, &seen.view(), since);
+    let mut open = peers::without_recent_answer(seen, &seen.view(), since);
     open.extend(peers::unlisted(seen, memory, &seen.view(), since));
-    let silent = if seen.now.since(since) < STARTING { peers::silent(seen) } else { BTreeSet::new() };
+    let silent =
+        if seen.now.since(since) < SILENT_MEMBER_TIMEOUT { peers::silent(seen) } else { BTreeSet::new() };
     match (open.is_empty(), later) {
         (true, None) if !silent.is_empty() => {
             let rested = |name: &NodeName| {
-                seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) >= AGAIN)
+                seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) >= POLL_INTERVAL)
             };
             let due = silent.into_iter().filter(rested).collect();
             let asked = peers::ask(seen, due);
-            Some(Decision::act(seen, memory.clone(), Reason::TakeBackOwnKey, asked).wake_by(seen.now + AGAIN))
+            Some(
+                Decision::act(seen, memory.clone(), Reason::TakeBackOwnKey, asked)
+                    .wake_by(seen.now + POLL_INTERVAL),
+            )
         }
         (true, None) => {
             // Keep the check until Postgres runs, because only then its lag is known.

@@ -22,7 +22,7 @@ use crate::{peers, step_down};
 /// Returns where the leader of a standby cluster gets its WAL. `None` if this is not a standby
 /// cluster.
 #[must_use]
-pub fn source(seen: &Observation) -> Option<Upstream> {
+pub fn wal_source(seen: &Observation) -> Option<Upstream> {
     let remote = seen.settings.standby_cluster.as_ref()?;
     let StandbyCluster { host, port, primary_slot_name, .. } = remote.clone();
     let (host, slot) = match host {
@@ -35,19 +35,19 @@ pub fn source(seen: &Observation) -> Option<Upstream> {
 
 /// True if this node is the leader of a standby cluster.
 #[must_use]
-pub fn leads(seen: &Observation) -> bool {
+pub fn is_standby_leader(seen: &Observation) -> bool {
     seen.settings.standby_cluster.is_some() && seen.holds_lease()
 }
 
 /// Entry point for the leader of a standby cluster that has data.
-pub fn lead(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
+pub fn decide_as_leader(seen: &Observation, memory: Memory, epoch: Epoch) -> Decision {
     match (seen.postgres.process, &seen.postgres.running) {
         (ProcessState::Gone, _) => start(seen, memory),
         (_, Some(running)) if running.standby.is_none() => demote(seen, memory),
-        (_, Some(running)) => serve(seen, memory, epoch, running),
+        (_, Some(running)) => run_as_standby_leader(seen, memory, epoch, running),
         // The server may be a primary: another process started it, or it does not answer. Stop it.
         (_, None) if seen.may_write() => demote(seen, memory),
-        (_, None) => crash::silent(seen, memory),
+        (_, None) => crash::handle_silent_server(seen, memory),
     }
 }
 
@@ -58,7 +58,7 @@ fn demote(seen: &Observation, memory: Memory) -> Decision {
 }
 
 fn start(seen: &Observation, memory: Memory) -> Decision {
-    if let Some(failure) = memory.failed(|task| matches!(task, Task::StartStandby { .. })).cloned() {
+    if let Some(failure) = memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).cloned() {
         let because = Reason::CannotStart(failure.what);
         if failure.times >= 2 && candidates::has_candidate(seen) {
             return step_down::give_up(seen, memory, because);
@@ -68,15 +68,20 @@ fn start(seen: &Observation, memory: Memory) -> Decision {
             return Decision::act(seen, memory, because, asked).wake_by(failure.again);
         }
     }
-    let task = Task::StartStandby { upstream: source(seen) };
+    let task = Task::StartStandby { upstream: wal_source(seen) };
     Decision::act(seen, memory, Reason::FollowRemote, [Step::Begin(task)])
 }
 
 /// Normal cycle of the leader of a standby cluster.
-fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &RunningPostgres) -> Decision {
+fn run_as_standby_leader(
+    seen: &Observation,
+    mut memory: Memory,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> Decision {
     (memory.intent, memory.election.lease_free_since, memory.lease.old_key_adopted_at) = (None, None, None);
     memory.bootstrap.running = false;
-    let wanted = source(seen);
+    let wanted = wal_source(seen);
     if seen.postgres.upstream != wanted {
         return Decision::act(seen, memory, Reason::FollowRemote, [Step::Follow(wanted)]);
     }
@@ -86,7 +91,7 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
     let view = seen.view();
     if !seen.settings.pause
         && let Some(failover) = &view.failover
-        && let Some(decision) = give_away(seen, &memory, failover, running.position)
+        && let Some(decision) = switch_over(seen, &memory, failover, running.position)
     {
         return decision;
     }
@@ -105,13 +110,13 @@ fn serve(seen: &Observation, mut memory: Memory, epoch: Epoch, running: &Running
 
 /// Switchover within the standby cluster. Nothing is written here, so the lease is released at once
 /// to a member with the same position.
-fn give_away(
+fn switch_over(
     seen: &Observation,
     memory: &Memory,
     failover: &Versioned<Failover>,
     position: Lsn,
 ) -> Option<Decision> {
-    let decision = switchover::consider(seen, memory, failover)?;
+    let decision = switchover::handle_request(seen, memory, failover)?;
     let stops = decision.steps.iter().any(|step| matches!(step, Step::Begin(Task::Stop(_))));
     if !stops {
         return Some(decision);

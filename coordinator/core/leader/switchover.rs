@@ -9,11 +9,11 @@ use config::NodeName;
 use dcs::{ClusterView, Failover, Moment, Revision, Versioned};
 
 use crate::decision::Decision;
-use crate::election::candidates::{obstacle_of_peer, timeline_obstacle, unfit};
+use crate::election::candidates::{obstacle_of_peer, switchover_obstacle, timeline_obstacle};
 use crate::memory::{Memory, StopIntent, SwitchoverCheckpoints};
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
-use crate::peers::{ask, unanswered};
+use crate::peers::{ask, without_recent_answer};
 use crate::reason::Reason;
 use crate::slots;
 use crate::step::Step;
@@ -21,27 +21,31 @@ use crate::task::{StopMode, Task};
 
 /// How long to wait for a candidate that is changing to the leader's timeline, or was too busy to
 /// answer.
-const ARRIVE: Duration = Duration::from_secs(5);
+const CANDIDATE_READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a candidate that does not stream. A standby reconnects within 5 s
 /// (`wal_retrieve_retry_interval`), and a shutdown sends the last WAL only to connected standbys.
-const CONNECT: Duration = Duration::from_secs(8);
+const STREAMING_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a candidate that lacks logical slots. Postgres 17 synchronizes them within
 /// seconds if their consumers have read recently.
-const SLOTS: Duration = Duration::from_secs(10);
+const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before such a candidate is asked again.
-const AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum delay before a scheduled switchover is dropped as too late: cycles may be some seconds
 /// apart.
-const LATE: Duration = Duration::from_secs(5);
+const MIN_SCHEDULE_TOLERANCE: Duration = Duration::from_secs(5);
 /// If a checkpoint takes longer, many new dirty pages exist when it ends, so another checkpoint
 /// follows.
-const SHORT: Duration = Duration::from_secs(20);
+const SHORT_CHECKPOINT: Duration = Duration::from_secs(20);
 /// Maximum number of checkpoints before the switchover.
-const ROUNDS: u8 = 3;
+const MAX_CHECKPOINTS: u8 = 3;
 
 /// Checks the `failover` key on the leader (as in Patroni). Returns `None` if there is nothing to
 /// do now.
-pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failover>) -> Option<Decision> {
+pub fn handle_request(
+    seen: &Observation,
+    memory: &Memory,
+    failover: &Versioned<Failover>,
+) -> Option<Decision> {
     let request = &failover.value;
     let clear = |because: Reason| {
         let steps = [Step::ClearFailover { revision: failover.revision }];
@@ -62,7 +66,7 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
         let why = String::from("in a paused cluster a candidate must be named");
         return clear(Reason::StaleFailover(why));
     }
-    let lately = |since: Moment| seen.now.since(since) < CONNECT * 2;
+    let lately = |since: Moment| seen.now.since(since) < STREAMING_TIMEOUT * 2;
     let weighed = memory
         .leader
         .waiting_switchover
@@ -79,7 +83,7 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
     if memory.leader.failed_switchover == Some(failover.revision) {
         return clear(Reason::HandOverImpossible(String::from("it was tried and given up")));
     }
-    if readied.is_some() && is_readying(seen) {
+    if readied.is_some() && is_checkpoint_running(seen) {
         return None;
     }
     let view = seen.view();
@@ -88,22 +92,22 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
     let since = weighed.map_or(seen.now, |(_, since)| since);
     let mut memory = memory.clone();
     memory.leader.waiting_switchover = Some((failover.revision, since));
-    let open = unanswered(seen, &view, since);
+    let open = without_recent_answer(seen, &view, since);
     if !open.is_empty() {
         return Some(Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open)));
     }
     let waited = seen.now.since(readied.map_or(since, |ready| ready.ended.max(since)));
-    let obstacles = impossible(seen, request);
+    let obstacles = why_impossible(seen, request);
     let arrives = match &obstacles {
-        Some(_) => waited < ARRIVE && candidate_is_ready_soon(seen, request),
-        None => waited < CONNECT && !candidate_streams(seen, request),
+        Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, request),
+        None => waited < STREAMING_TIMEOUT && !candidate_streams(seen, request),
     };
     let lacking = slots_left_behind(seen, request);
     match obstacles {
-        None if lacking.is_some() && readied.is_none() && waited < SLOTS => {
-            let open = unanswered(seen, &view, seen.now - AGAIN);
+        None if lacking.is_some() && readied.is_none() && waited < SLOT_SYNC_TIMEOUT => {
+            let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
             let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open));
-            Some(decision.wake_by(seen.now + AGAIN))
+            Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
         None if lacking.is_some() && readied.is_none() => {
             clear(Reason::HandOverImpossible(lacking.unwrap_or_default()))
@@ -112,24 +116,28 @@ pub fn consider(seen: &Observation, memory: &Memory, failover: &Versioned<Failov
             String::from("no member that could take over streams from here, so none would get the last WAL"),
         )),
         _ if arrives => {
-            let open = unanswered(seen, &view, seen.now - AGAIN);
+            let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
             let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open));
-            Some(decision.wake_by(seen.now + AGAIN))
+            Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
         // Continue with the normal cycle: it updates the sync record, which the checkpoint may have
         // delayed.
-        Some(_) if readied.is_some() && waited < ARRIVE && candidate_is_not_synchronous(seen, request) => {
+        Some(_)
+            if readied.is_some()
+                && waited < CANDIDATE_READY_TIMEOUT
+                && candidate_is_not_synchronous(seen, request) =>
+        {
             None
         }
         Some(why) => clear(Reason::HandOverImpossible(why)),
-        None => get_ready(seen, &memory, failover, readied)
-            .or_else(|| Some(begin(seen, &memory, failover.revision, request.candidate.clone()))),
+        None => run_checkpoint(seen, &memory, failover, readied)
+            .or_else(|| Some(begin_handover(seen, &memory, failover.revision, request.candidate.clone()))),
     }
 }
 
 /// Runs a checkpoint, so that the shutdown has little to write. A manual failover skips it, because
 /// the disk may be the problem.
-fn get_ready(
+fn run_checkpoint(
     seen: &Observation,
     memory: &Memory,
     failover: &Versioned<Failover>,
@@ -139,7 +147,7 @@ fn get_ready(
     if failover.value.leader.is_none() || !seen.is_primary() {
         return None;
     }
-    if before.is_some_and(|ready| ready.took < SHORT || ready.count >= ROUNDS) {
+    if before.is_some_and(|ready| ready.took < SHORT_CHECKPOINT || ready.count >= MAX_CHECKPOINTS) {
         return None;
     }
     let count = before.map_or(0, |ready| ready.count) + 1;
@@ -148,7 +156,7 @@ fn get_ready(
     let mut memory = memory.clone();
     memory.leader.switchover_checkpoints = Some(ready);
     // Wait for a checkpoint that already runs. If it has run for long, another one follows.
-    let checkpoint = (!is_readying(seen)).then_some(Step::Begin(Task::Checkpoint));
+    let checkpoint = (!is_checkpoint_running(seen)).then_some(Step::Begin(Task::Checkpoint));
     Some(Decision::act(seen, memory, Reason::HandOverReadies, checkpoint))
 }
 
@@ -165,7 +173,7 @@ fn is_due(seen: &Observation, failover: &Versioned<Failover>, begun: bool) -> Re
         return Ok(false);
     }
     let late = Duration::from_secs(due.unsigned_abs());
-    let passed = !begun && late > (seen.settings.loop_wait * 3 / 2).max(LATE);
+    let passed = !begun && late > (seen.settings.loop_wait * 3 / 2).max(MIN_SCHEDULE_TOLERANCE);
     if passed { Err("its time has passed") } else { Ok(true) }
 }
 
@@ -174,24 +182,29 @@ fn is_due(seen: &Observation, failover: &Versioned<Failover>, begun: bool) -> Re
 pub fn checkpoint_reason(seen: &Observation, memory: &Memory) -> Option<Reason> {
     let asked = seen.view().failover.as_ref().map(|failover| failover.revision);
     let ours = asked.is_some() && asked == memory.leader.switchover_checkpoints.map(|ready| ready.request);
-    (ours && is_readying(seen)).then_some(Reason::HandOverReadies)
+    (ours && is_checkpoint_running(seen)).then_some(Reason::HandOverReadies)
 }
 
 /// Returns the checkpoints so far, including the time of a running one.
-pub fn count_running(
+pub fn checkpoints_so_far(
     seen: &Observation,
     before: Option<SwitchoverCheckpoints>,
 ) -> Option<SwitchoverCheckpoints> {
-    let running = seen.jobs.running.as_ref().filter(|_| is_readying(seen));
+    let running = seen.jobs.running.as_ref().filter(|_| is_checkpoint_running(seen));
     let Some(job) = running else { return before };
     before.map(|ready| SwitchoverCheckpoints { ended: seen.now, took: seen.now.since(job.since), ..ready })
 }
 
-fn is_readying(seen: &Observation) -> bool {
+fn is_checkpoint_running(seen: &Observation) -> bool {
     seen.jobs.running.as_ref().is_some_and(|job| job.task == Task::Checkpoint)
 }
 
-fn begin(seen: &Observation, memory: &Memory, revision: Revision, candidate: Option<String>) -> Decision {
+fn begin_handover(
+    seen: &Observation,
+    memory: &Memory,
+    revision: Revision,
+    candidate: Option<String>,
+) -> Decision {
     let because = Reason::HandOver { to: candidate.clone() };
     let intent = StopIntent::HandOver { revision: Some(revision), candidate, since: seen.now };
     let mut memory = memory.clone();
@@ -211,11 +224,11 @@ fn candidates<'a>(
 }
 
 /// Returns why no candidate can take over, or `None` if one can.
-fn impossible(seen: &Observation, request: &Failover) -> Option<String> {
+fn why_impossible(seen: &Observation, request: &Failover) -> Option<String> {
     let view = seen.view();
     let mut obstacles = Vec::new();
     for name in candidates(seen, &view, request) {
-        match obstacle_of_peer(seen, &view, name, false).or_else(|| unfit(seen, name)) {
+        match obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name)) {
             None => return None,
             Some(obstacle) => obstacles.push(alloc::format!("{name}: {obstacle}")),
         }

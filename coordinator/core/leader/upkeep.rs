@@ -41,11 +41,11 @@ pub fn upkeep(
         memory.leader.history_written = Some((running.timeline, seen.now));
         steps.push(Step::WriteHistory);
     }
-    let failed = memory.waits(seen.now, |task| matches!(task, Task::Checkpoint)).is_some();
+    let failed = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Checkpoint)).is_some();
     if memory.leader.checkpoint_epoch != Some(epoch) && seen.jobs.running.is_none() && !failed {
         steps.push(Step::Begin(Task::Checkpoint));
     }
     // Slots come last, so that a slot that cannot be created does not block the other steps.
-    steps.extend(slots::keep(seen, memory));
+    steps.extend(slots::due_changes(seen, memory));
     steps
 }

@@ -95,7 +95,7 @@ pub enum StopIntent {
 impl Memory {
     /// Returns true if this node knew that member, also before a daemon restart.
     #[must_use]
-    pub fn awaits(&self, name: &NodeName) -> bool {
+    pub fn knows_member(&self, name: &NodeName) -> bool {
         let known =
             [&self.election.members, &self.election.former_members, &self.store.possible_leaders.names];
         known.iter().any(|names| names.contains(name))
@@ -103,9 +103,9 @@ impl Memory {
 
     /// Returns the part of the memory that survives a daemon restart.
     #[must_use]
-    pub fn lasting(&self) -> Memory {
+    pub fn persistent(&self) -> Memory {
         let former_members = self.election.members.union(&self.election.former_members).cloned().collect();
-        let possible_leaders = self.store.possible_leaders.lasting();
+        let possible_leaders = self.store.possible_leaders.persistent();
         Memory {
             store: StoreMemory { known: self.store.known, possible_leaders, ..StoreMemory::default() },
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
@@ -117,7 +117,7 @@ impl Memory {
     /// Returns true if this daemon is creating the cluster in this directory now. After a failed
     /// bootstrap the directory is a leftover.
     #[must_use]
-    pub fn creates(&self, ended: Option<&JobOutcome>) -> bool {
+    pub fn is_bootstrapping(&self, ended: Option<&JobOutcome>) -> bool {
         let creation = |task: &Task| matches!(task, Task::Initdb | Task::FirstStart { .. });
         let failed = ended.is_some_and(|ended| ended.failure.is_some() && creation(&ended.task));
         self.bootstrap.running && !failed
@@ -125,19 +125,19 @@ impl Memory {
 
     /// Returns the last failure of such a task, if a new try must wait.
     #[must_use]
-    pub fn waits(&self, now: Moment, is: fn(&Task) -> bool) -> Option<&Failure> {
+    pub fn failure_in_backoff(&self, now: Moment, is: fn(&Task) -> bool) -> Option<&Failure> {
         self.failure.as_ref().filter(|failure| is(&failure.task) && now < failure.again)
     }
 
     /// Returns the last failure of exactly this task, with the same source, if a new try must wait.
     #[must_use]
-    pub fn waits_for(&self, now: Moment, task: &Task) -> Option<&Failure> {
+    pub fn same_failure_in_backoff(&self, now: Moment, task: &Task) -> Option<&Failure> {
         self.failure.as_ref().filter(|failure| failure.task == *task && now < failure.again)
     }
 
     /// Returns the last failure of such a task, even if a new try is allowed.
     #[must_use]
-    pub fn failed(&self, is: fn(&Task) -> bool) -> Option<&Failure> {
+    pub fn last_failure(&self, is: fn(&Task) -> bool) -> Option<&Failure> {
         self.failure.as_ref().filter(|failure| is(&failure.task))
     }
 }

@@ -49,15 +49,15 @@ impl FailsafeVoters {
 
     /// Number of other members that must promise to let the leader continue.
     #[must_use]
-    pub fn promises(&self) -> usize {
+    pub fn promises_needed(&self) -> usize {
         if self.majority { self.names.len() / 2 } else { self.names.len().saturating_sub(1) }
     }
 
     /// Number of votes that a candidate needs, with its own. So many members do not leave enough
     /// others for a leader without the store.
     #[must_use]
-    pub fn votes(&self) -> usize {
-        self.names.len().saturating_sub(self.promises())
+    pub fn votes_needed(&self) -> usize {
+        self.names.len().saturating_sub(self.promises_needed())
     }
 }
 

@@ -116,7 +116,7 @@ pub struct ThisNode {
     pub tags: Tags,
     /// Safety settings that do not work on this node. While there are any, it must not become
     /// leader.
-    pub withheld: Vec<String>,
+    pub leader_obstacles: Vec<String>,
     /// Whether and how it may create a cluster.
     pub bootstrap: BootstrapPermission,
     /// Which repairs the configuration allows.
@@ -141,7 +141,7 @@ impl ThisNode {
     /// Whether this node may hold the leader lease.
     #[must_use]
     pub fn may_lead(&self) -> bool {
-        self.tags.may_lead() && self.withheld.is_empty()
+        self.tags.may_lead() && self.leader_obstacles.is_empty()
     }
 }
 
@@ -165,7 +165,7 @@ pub struct StoreState {
     #[serde(default)]
     pub silent: bool,
     /// When it last answered.
-    pub seen: Moment,
+    pub last_answer_at: Moment,
     /// The last epoch whose lease this node released itself. The view may still show its key.
     pub released: Option<Epoch>,
     /// Seconds until the scheduled switchover in the `failover` key; negative once it has passed.
@@ -177,7 +177,7 @@ pub struct StoreState {
 impl StoreState {
     /// Returns true if the store answers and the lease can be renewed.
     #[must_use]
-    pub fn answers(&self) -> bool {
+    pub fn is_available(&self) -> bool {
         self.reachable && !self.silent
     }
 }
@@ -188,7 +188,7 @@ pub struct SyncWrites {
     /// Revision of the last successful write. Older views do not show it.
     pub written: Option<Revision>,
     /// The result of the last write is unknown: see `sync::primary::in_doubt`.
-    pub doubtful: bool,
+    pub uncertain: bool,
     /// Revision of the record that this write replaces; 0 if there was none.
     #[serde(default)]
     pub replaces: Revision,
@@ -301,7 +301,7 @@ impl Observation {
     /// Returns who leads. This node's own lease counts until a view that is not older shows
     /// otherwise.
     #[must_use]
-    pub fn standing(&self) -> LeaderKeyState {
+    pub fn leader_key_state(&self) -> LeaderKeyState {
         let mine = self.holds_lease();
         if !self.store.reachable && !mine {
             return LeaderKeyState::Unknown;
@@ -309,12 +309,12 @@ impl Observation {
         if self.settings.pause {
             return LeaderKeyState::Paused;
         }
-        if mine { LeaderKeyState::HeldHere } else { self.standing_of_key() }
+        if mine { LeaderKeyState::HeldHere } else { self.state_of_key() }
     }
 
     /// Returns who leads according to the leader key in the store only.
     #[must_use]
-    pub fn standing_of_key(&self) -> LeaderKeyState {
+    pub fn state_of_key(&self) -> LeaderKeyState {
         let Some(view) = &self.store.view else { return LeaderKeyState::Unknown };
         match &view.leader {
             None => LeaderKeyState::Free,
@@ -361,7 +361,7 @@ impl Observation {
     pub fn timeline(&self) -> Timeline {
         match (&self.postgres.running, &self.storage.data) {
             (Some(running), _) => running.timeline,
-            (None, DataDirState::Present(control)) => control.reached(),
+            (None, DataDirState::Present(control)) => control.wal_end_timeline(),
             _ => Timeline::default(),
         }
     }
@@ -441,13 +441,13 @@ impl DetachRequest {
     /// True if the store may not have reported the new epoch yet; `known` is the last epoch that it
     /// reported. A reachable store reports it within `ttl`.
     #[must_use]
-    pub fn stands(&self, known: Epoch, now: Moment, ttl: Duration) -> bool {
+    pub fn is_pending(&self, known: Epoch, now: Moment, ttl: Duration) -> bool {
         self.epoch > known && now.since(self.at) < ttl
     }
 
     /// Extends the request while the store is unreachable.
     pub fn extend_during_outage(&mut self, known: Epoch, now: Moment, ttl: Duration) {
-        if self.stands(known, now, ttl) {
+        if self.is_pending(known, now, ttl) {
             self.at = now;
         }
     }

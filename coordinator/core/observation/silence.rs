@@ -40,7 +40,7 @@ pub struct LeaderSilence {
 impl LeaderSilence {
     /// True if the silence has lasted for this time.
     #[must_use]
-    pub fn lasts(&self, now: Moment, span: Duration) -> bool {
+    pub fn has_lasted(&self, now: Moment, span: Duration) -> bool {
         !span.is_zero() && now.since(self.since) >= span
     }
 
@@ -54,7 +54,7 @@ impl LeaderSilence {
         now: Moment,
         failure_timeout: Duration,
     ) -> Epoch {
-        let silent = silence.filter(|silence| silence.lasts(now, failure_timeout / 2));
+        let silent = silence.filter(|silence| silence.has_lasted(now, failure_timeout / 2));
         let key = view.leader.as_ref().filter(|key| silent.is_some_and(|silent| silent.leader == key.name));
         key.map_or(Epoch(0), |key| key.epoch)
     }

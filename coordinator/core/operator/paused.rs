@@ -6,7 +6,7 @@ use crate::election::checks;
 use crate::leader::{handover, promote, resume, stale_key, standby_cluster, switchover, upkeep};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
-use crate::peers::{STALE, ask};
+use crate::peers::{MAX_ANSWER_AGE, ask};
 use crate::postgres::{DataDirState, ProcessState};
 use crate::reason::Reason;
 use crate::replica::upstream;
@@ -18,7 +18,7 @@ use crate::{election, failsafe, peers, replica, slots, step_down, timeline};
 
 /// Decides while the cluster is paused.
 pub fn decide(seen: &Observation, memory: Memory) -> Decision {
-    let decision = judge(seen, memory);
+    let decision = choose_rule(seen, memory);
     let down =
         seen.postgres.process == ProcessState::Gone && matches!(seen.storage.data, DataDirState::Present(_));
     match decision.because {
@@ -27,29 +27,31 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
     }
 }
 
-fn judge(seen: &Observation, memory: Memory) -> Decision {
+fn choose_rule(seen: &Observation, memory: Memory) -> Decision {
     if seen.lease.is_some() && seen.holds_lease() {
-        return leading(seen, memory);
+        return as_leader(seen, memory);
     }
-    match seen.standing_of_key() {
+    match seen.state_of_key() {
         LeaderKeyState::StaleOwnKey if seen.is_primary() => stale_key::adopt(seen, memory),
-        LeaderKeyState::Free => vacant(seen, memory),
-        LeaderKeyState::HeldBy(name) => following(seen, memory, &name),
+        LeaderKeyState::Free => without_leader(seen, memory),
+        LeaderKeyState::HeldBy(name) => as_replica(seen, memory, &name),
         _ => Decision::wait(seen, memory, Reason::Paused),
     }
 }
 
-fn leading(seen: &Observation, mut memory: Memory) -> Decision {
+fn as_leader(seen: &Observation, mut memory: Memory) -> Decision {
     if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
-        return handover::go_on(seen, memory, revision, candidate.as_deref(), since);
+        return handover::next_step(seen, memory, revision, candidate.as_deref(), since);
     }
     if let Some(StopIntent::Resume(epoch)) = memory.intent
         && seen.postgres.process == ProcessState::Gone
     {
-        return resume::start(seen, memory, epoch);
+        return resume::start_primary(seen, memory, epoch);
     }
-    if let (Some(held), Some(_)) = (seen.lease.filter(|_| standby_cluster::leads(seen)), seen.standby()) {
-        return standby_cluster::lead(seen, memory, held.epoch);
+    if let (Some(held), Some(_)) =
+        (seen.lease.filter(|_| standby_cluster::is_standby_leader(seen)), seen.standby())
+    {
+        return standby_cluster::decide_as_leader(seen, memory, held.epoch);
     }
     let view = seen.view();
     if seen.postgres.running.is_none() && seen.may_write() {
@@ -57,9 +59,9 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
         return Decision::wait(seen, memory, because);
     }
     if !seen.is_primary() {
-        let named = named_now(seen, &view);
+        let named = named_candidate(seen, &view);
         let epoch = seen.lease.map(|held| held.epoch);
-        let failed = memory.failed(|task| matches!(task, Task::Promote { .. })).is_some();
+        let failed = memory.last_failure(|task| matches!(task, Task::Promote { .. })).is_some();
         return match (epoch, seen.standby()) {
             (Some(epoch), Some(_)) if !failed && named == Some(seen.me.name.as_str()) => {
                 promote::promote_if_allowed(seen, memory, epoch)
@@ -68,21 +70,21 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
         };
     }
     if let Some(failover) = &view.failover
-        && let Some(decision) = switchover::consider(seen, &memory, failover)
+        && let Some(decision) = switchover::handle_request(seen, &memory, failover)
     {
         return decision;
     }
     let (Some(held), Some(running), true) = (seen.lease, &seen.postgres.running, seen.store.reachable) else {
         return Decision::wait(seen, memory, Reason::Paused);
     };
-    let because = match client_gate::judge(seen, &mut memory, &view, held.epoch, running) {
+    let because = match client_gate::check_opening(seen, &mut memory, &view, held.epoch, running) {
         // The server has rejected clients since a crash before the pause. Let them in as soon as
         // this is safe.
         Some(GateVerdict::Admit) => return client_gate::open(seen, memory),
         Some(GateVerdict::Hold(because)) => because,
         None => switchover::checkpoint_reason(seen, &memory).unwrap_or(Reason::Paused),
     };
-    let mut sync = primary::keep(seen, &mut memory, &view, held.epoch, running);
+    let mut sync = primary::next_steps(seen, &mut memory, &view, held.epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
     steps.extend(upkeep::upkeep(seen, &mut memory, held.epoch, &view, running));
     let decision = Decision::act(seen, memory, because, steps);
@@ -93,9 +95,9 @@ fn leading(seen: &Observation, mut memory: Memory) -> Decision {
 }
 
 /// A running primary takes a free lease; a named candidate may take over.
-fn vacant(seen: &Observation, mut memory: Memory) -> Decision {
+fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
     let view = seen.view();
-    let named = named_now(seen, &view);
+    let named = named_candidate(seen, &view);
     let on_disk = match &seen.storage.data {
         DataDirState::Present(control) => Some(control.system_id),
         _ => None,
@@ -106,21 +108,21 @@ fn vacant(seen: &Observation, mut memory: Memory) -> Decision {
         _ => true,
     };
     // After a failed promotion, wait for the operator.
-    let failed = memory.failed(|task| matches!(task, Task::Promote { .. })).is_some();
+    let failed = memory.last_failure(|task| matches!(task, Task::Promote { .. })).is_some();
     if !fits || !seen.me.may_lead() || (failed && !seen.is_primary()) {
         return Decision::wait(seen, memory, Reason::Paused);
     }
     let named_standby = named == Some(seen.me.name.as_str()) && seen.standby().is_some();
     let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
-        .or_else(|| candidate::membership(seen, &view, &seen.me.name))
-        .or_else(|| candidate::votes(seen, &view));
+        .or_else(|| candidate::membership_obstacle(seen, &view, &seen.me.name))
+        .or_else(|| candidate::quorum_obstacle(seen, &view));
     if named_standby && let Some(obstacle) = obstacle {
         let again = core::time::Duration::from_secs(1);
         let asked = peers::ask_again(seen, again);
         return Decision::act(seen, memory, Reason::NotEligible(obstacle), asked).wake_by(seen.now + again);
     }
     if named_standby {
-        return election::named_candidate(seen, memory, &view);
+        return election::acquire_as_named_candidate(seen, memory, &view);
     }
     let takes = named.is_none_or(|named| named == seen.me.name.as_str());
     if !seen.is_primary() || !takes {
@@ -128,29 +130,31 @@ fn vacant(seen: &Observation, mut memory: Memory) -> Decision {
     }
     // There may be another primary. Then the operator must choose the leader.
     if named.is_none() {
-        let open = checks::who_may_know(seen, &memory, &view);
+        let open = checks::members_to_ask(seen, &memory, &view);
         if !open.is_empty() {
             let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
             return Decision::act(seen, memory, because, ask(seen, open));
         }
-        if let Some(obstacle) = checks::succeeded(seen, &view).or_else(|| checks::overtaken(seen)) {
+        if let Some(obstacle) =
+            checks::later_leader_in_store(seen, &view).or_else(|| checks::later_timeline_of_member(seen))
+        {
             let because = Reason::NotEligible(obstacle);
             memory.election.why_not_taken = Some(because.clone());
-            return Decision::wait(seen, memory, because).wake_by(seen.now + STALE);
+            return Decision::wait(seen, memory, because).wake_by(seen.now + MAX_ANSWER_AGE);
         }
     }
-    let steps = [timeline::acquire(seen, &memory)];
+    let steps = [timeline::acquire_step(seen, &memory)];
     Decision::act(seen, memory, Reason::PausedTakeLease, steps)
 }
 
 /// Returns the candidate that an operator named for an immediate failover or switchover.
-fn named_now<'a>(seen: &Observation, view: &'a dcs::ClusterView) -> Option<&'a str> {
-    checks::asked_for_now(seen, view).and_then(|failover| failover.candidate.as_deref())
+fn named_candidate<'a>(seen: &Observation, view: &'a dcs::ClusterView) -> Option<&'a str> {
+    checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref())
 }
 
 /// Keeps a running standby connected to the leader. A stopped server stays stopped, unless this
 /// node stopped it for a handover.
-fn following(seen: &Observation, mut memory: Memory, name: &config::NodeName) -> Decision {
+fn as_replica(seen: &Observation, mut memory: Memory, name: &config::NodeName) -> Decision {
     let handed_over = matches!(memory.intent, Some(StopIntent::Demote | StopIntent::Reinitialize { .. }));
     if handed_over && !seen.is_primary() {
         return replica::decide(seen, memory, name);
@@ -161,7 +165,7 @@ fn following(seen: &Observation, mut memory: Memory, name: &config::NodeName) ->
             if seen.postgres.upstream != wanted && wanted.is_some() {
                 return Decision::act(seen, memory, Reason::Follow(name.clone()), [Step::Follow(wanted)]);
             }
-            let steps = slots::keep(seen, &mut memory);
+            let steps = slots::due_changes(seen, &mut memory);
             Decision::act(seen, memory, Reason::Paused, steps)
         }
         _ => Decision::wait(seen, memory, Reason::Paused),

@@ -27,32 +27,32 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             let steps = [Step::Exit { code: 0 }];
             return Some(Decision::act(seen, memory.clone(), Reason::LeaveRunning, steps));
         }
-        Some(_) => return Some(stop(seen, memory.clone())),
+        Some(_) => return Some(shut_down(seen, memory.clone())),
         None => {}
     }
-    seen.requests.open.iter().find_map(|request| perform(seen, memory, request))
+    seen.requests.open.iter().find_map(|request| handle(seen, memory, request))
 }
 
 /// Handles one request. Returns `None` if information is still missing.
-fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Option<Decision> {
-    match &request.wish {
+fn handle(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Option<Decision> {
+    match &request.action {
         // Wait until the data directory was read: it shows if the server was stopped during a
         // pause.
         RequestedAction::Restart { .. }
-            if seen.storage.data == DataDirState::Unseen && seen.postgres.process == ProcessState::Gone =>
+            if seen.storage.data == DataDirState::NotRead && seen.postgres.process == ProcessState::Gone =>
         {
             None
         }
         RequestedAction::Restart { timeout, .. } => {
-            if filters_fit(seen, &request.wish)
+            if filters_match(seen, &request.action)
                 && let Some(decision) = restart_in_pause::decide(seen, memory, request.id, *timeout)
             {
                 return Some(decision);
             }
-            if seen.now < unknown_until(seen, request) {
+            if seen.now < silent_server_deadline(seen, request) {
                 return None;
             }
-            if !restart_fits(seen, &request.wish) {
+            if !should_restart(seen, &request.action) {
                 return Some(refuse(seen, memory, request.id));
             }
             let waits = leave::before_stopping(seen, memory);
@@ -65,9 +65,9 @@ fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Op
         }
         RequestedAction::Reinitialize { from_leader, entry, consent, .. } => {
             let step = match may_reinitialize(seen, request.id, consent) {
-                ReinitVerdict::Waits => return None,
-                ReinitVerdict::Say(step) => step,
-                ReinitVerdict::Goes => {
+                ReinitVerdict::Wait => return None,
+                ReinitVerdict::Reply(step) => step,
+                ReinitVerdict::Start => {
                     let (from_leader, entry) = (*from_leader, entry.clone());
                     let intent = StopIntent::Reinitialize { request: request.id, from_leader, entry };
                     let mut memory = memory.clone();
@@ -89,23 +89,23 @@ fn perform(seen: &Observation, memory: &Memory, request: &OperatorRequest) -> Op
 
 /// How long a restart request waits for a server that runs but does not answer. After a start or
 /// under load its role is unknown for a moment, and that is no reason to refuse.
-const UNKNOWN: Duration = Duration::from_secs(5);
+const SILENT_SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn unknown_until(seen: &Observation, request: &OperatorRequest) -> Moment {
+fn silent_server_deadline(seen: &Observation, request: &OperatorRequest) -> Moment {
     let silent = seen.postgres.process == ProcessState::Postmaster && seen.postgres.running.is_none();
-    if silent { request.asked + UNKNOWN } else { seen.now }
+    if silent { request.asked + SILENT_SERVER_TIMEOUT } else { seen.now }
 }
 
 /// Returns when the next waiting request must be decided.
-pub fn due(seen: &Observation) -> Option<Moment> {
+pub fn next_due(seen: &Observation) -> Option<Moment> {
     let restarts =
-        seen.requests.open.iter().filter(|request| matches!(request.wish, RequestedAction::Restart { .. }));
-    restarts.map(|request| unknown_until(seen, request)).filter(|until| *until > seen.now).min()
+        seen.requests.open.iter().filter(|request| matches!(request.action, RequestedAction::Restart { .. }));
+    restarts.map(|request| silent_server_deadline(seen, request)).filter(|until| *until > seen.now).min()
 }
 
 /// Returns true if the filters of the restart request match, as far as known.
-fn filters_fit(seen: &Observation, wish: &RequestedAction) -> bool {
-    let RequestedAction::Restart { role, below_version, if_pending, pending, .. } = wish else {
+fn filters_match(seen: &Observation, action: &RequestedAction) -> bool {
+    let RequestedAction::Restart { role, below_version, if_pending, pending, .. } = action else {
         return false;
     };
     let version = seen.postgres.running.as_ref().map_or(0, |running| running.version);
@@ -116,11 +116,11 @@ fn filters_fit(seen: &Observation, wish: &RequestedAction) -> bool {
 
 /// Returns true if the local server should be restarted. A stopped server is started by its role in
 /// the cluster instead. If a server does not answer, its role and version cannot match a filter.
-fn restart_fits(seen: &Observation, wish: &RequestedAction) -> bool {
-    let RequestedAction::Restart { role, below_version, .. } = wish else { return false };
+fn should_restart(seen: &Observation, action: &RequestedAction) -> bool {
+    let RequestedAction::Restart { role, below_version, .. } = action else { return false };
     let silent =
         seen.postgres.process == ProcessState::Postmaster && role.is_none() && below_version.is_none();
-    filters_fit(seen, wish)
+    filters_match(seen, action)
         && (seen.postgres.running.is_some() || silent)
         && matches!(seen.storage.data, DataDirState::Present(_))
 }
@@ -128,8 +128,8 @@ fn restart_fits(seen: &Observation, wish: &RequestedAction) -> bool {
 fn has_role(seen: &Observation, role: &str) -> bool {
     match role {
         "primary" => seen.is_primary(),
-        "standby_leader" | "standby-leader" => !seen.is_primary() && standby_cluster::leads(seen),
-        "replica" => !seen.is_primary() && !standby_cluster::leads(seen),
+        "standby_leader" | "standby-leader" => !seen.is_primary() && standby_cluster::is_standby_leader(seen),
+        "replica" => !seen.is_primary() && !standby_cluster::is_standby_leader(seen),
         _ => false,
     }
 }
@@ -141,8 +141,10 @@ fn refuse(seen: &Observation, memory: &Memory, id: u64) -> Decision {
 }
 
 fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration>) -> Decision {
-    let standby = match seen.standing_of_key() {
-        _ if standby_cluster::leads(seen) && !seen.is_primary() => Some(standby_cluster::source(seen)),
+    let standby = match seen.state_of_key() {
+        _ if standby_cluster::is_standby_leader(seen) && !seen.is_primary() => {
+            Some(standby_cluster::wal_source(seen))
+        }
         _ if seen.is_primary() || seen.holds_lease() => None,
         LeaderKeyState::HeldBy(name) => Some(upstream::upstream(seen, &seen.view(), &name)),
         _ => Some(None),
@@ -155,33 +157,35 @@ fn restart(seen: &Observation, memory: Memory, id: u64, timeout: Option<Duration
 /// The result of the check before a reinitialization.
 pub enum ReinitVerdict {
     /// It may begin.
-    Goes,
+    Start,
     /// The check is not finished.
-    Waits,
+    Wait,
     /// Run this step first: refuse the request, or start the check of the data directory.
-    Say(Step),
+    Reply(Step),
 }
 
 /// Checks a reinitialize request before it is accepted. An empty data directory needs no check.
 pub fn may_reinitialize(seen: &Observation, id: u64, consent: &ReinitCheck) -> ReinitVerdict {
     if seen.holds_lease() {
-        return ReinitVerdict::Say(Step::Answer(id, RequestReply::IamLeader));
+        return ReinitVerdict::Reply(Step::Answer(id, RequestReply::IamLeader));
     }
-    if !matches!(seen.standing_of_key(), LeaderKeyState::HeldBy(_)) {
-        return ReinitVerdict::Say(Step::Answer(id, RequestReply::NoLeader));
+    if !matches!(seen.state_of_key(), LeaderKeyState::HeldBy(_)) {
+        return ReinitVerdict::Reply(Step::Answer(id, RequestReply::NoLeader));
     }
     match consent {
-        _ if seen.storage.data == DataDirState::Empty => ReinitVerdict::Goes,
-        ReinitCheck::Given => ReinitVerdict::Goes,
-        ReinitCheck::Asked => ReinitVerdict::Waits,
-        ReinitCheck::Unasked => ReinitVerdict::Say(Step::SeekConsent(id)),
-        ReinitCheck::Refused(why) => ReinitVerdict::Say(Step::Answer(id, RequestReply::Refused(why.clone()))),
+        _ if seen.storage.data == DataDirState::Empty => ReinitVerdict::Start,
+        ReinitCheck::Given => ReinitVerdict::Start,
+        ReinitCheck::Asked => ReinitVerdict::Wait,
+        ReinitCheck::Unasked => ReinitVerdict::Reply(Step::CheckReinit(id)),
+        ReinitCheck::Refused(why) => {
+            ReinitVerdict::Reply(Step::Answer(id, RequestReply::Refused(why.clone())))
+        }
     }
 }
 
 /// Stops the daemon: hands over the leadership, stops Postgres, then exits. In pause Postgres
 /// continues to run (as in Patroni).
-fn stop(seen: &Observation, mut memory: Memory) -> Decision {
+fn shut_down(seen: &Observation, mut memory: Memory) -> Decision {
     if seen.settings.pause {
         return Decision::act(seen, memory, Reason::Stopping, [Step::Exit { code: 0 }]);
     }
@@ -192,7 +196,7 @@ fn stop(seen: &Observation, mut memory: Memory) -> Decision {
         };
         let intent = StopIntent::HandOver { revision, candidate, since };
         memory.intent = Some(intent);
-        return handover::go_on(seen, memory, None, None, since);
+        return handover::next_step(seen, memory, None, None, since);
     }
     match seen.postgres.process {
         ProcessState::Gone => Decision::act(seen, memory, Reason::Stopping, [Step::Exit { code: 0 }]),

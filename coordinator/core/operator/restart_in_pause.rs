@@ -22,7 +22,7 @@ use crate::{failsafe, peers, replica, system_id, timeline};
 /// Minimum time before a start request in pause is answered with "still starting".
 const A_START: Duration = Duration::from_secs(60);
 /// How soon the other members are asked again while one of them is an obstacle.
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a restart request for a server that was stopped in pause. Returns `None` in all other
 /// cases.
@@ -47,71 +47,73 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
     if !seen.settings.pause || seen.postgres.running.is_some() {
         return None;
     }
-    let patience = timeout.unwrap_or_else(|| seen.settings.failover.primary_start_timeout.max(A_START));
+    let time_limit = timeout.unwrap_or_else(|| seen.settings.failover.primary_start_timeout.max(A_START));
     let starts = |task: &Task| {
         matches!(task, Task::StartStandby { .. } | Task::RestartInPlace { .. } | Task::KillRemnants)
     };
     let (since, failure) = match begun {
-        Some(_) if memory.failed(starts).is_some() => return answer(RequestReply::RestartFailed),
-        Some(since) if seen.now.since(since) >= patience => return answer(RequestReply::StillStarting),
+        Some(_) if memory.last_failure(starts).is_some() => return answer(RequestReply::RestartFailed),
+        Some(since) if seen.now.since(since) >= time_limit => return answer(RequestReply::StillStarting),
         Some(since) => (since, memory.failure.clone()),
         None if seen.postgres.process == ProcessState::Postmaster => return None,
         None => (seen.now, None),
     };
     let mut memory = memory.clone();
     memory.failure = failure;
-    let mut decision = match seen.standing_of_key() {
-        _ if seen.postgres.process == ProcessState::Remnants => {
+    let mut decision = match seen.state_of_key() {
+        _ if seen.postgres.process == ProcessState::Leftovers => {
             Decision::act(seen, memory, Reason::Remnants, [Step::Begin(Task::KillRemnants)])
         }
-        _ if seen.holds_lease() => under_lease(seen, memory, control),
+        _ if seen.holds_lease() => as_leader(seen, memory, control),
         LeaderKeyState::HeldBy(leader) => replica::decide(seen, memory, &leader),
         _ if seen.postgres.process == ProcessState::Postmaster => {
             Decision::wait(seen, memory, Reason::StartingHere)
         }
         LeaderKeyState::StaleOwnKey => stale_key::adopt(seen, memory),
-        LeaderKeyState::Free => alone(seen, memory, control),
+        LeaderKeyState::Free => without_leader(seen, memory, control),
         _ => return None,
     };
     decision.memory.intent = Some(StopIntent::RestartInPause { request: id, since });
-    Some(decision.wake_by(since + patience))
+    Some(decision.wake_by(since + time_limit))
 }
 
 /// This node holds the lease: a former primary starts as primary again.
-fn under_lease(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
+fn as_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
     let Some(held) = seen.lease.filter(|_| seen.store.reachable) else {
         return Decision::wait(seen, memory, Reason::StoreAwayLeaseHolds);
     };
     if seen.postgres.process == ProcessState::Postmaster {
         return Decision::wait(seen, memory, Reason::StartingHere);
     }
-    if !was_primary(control) || stale_key::overtaken(seen, &seen.view(), control).is_some() {
+    if !was_primary(control) || stale_key::key_obstacle(seen, &seen.view(), control).is_some() {
         return as_standby(seen, memory);
     }
-    let task = Task::RestartInPlace { epoch: held.epoch, closed: client_gate::closes(seen) };
+    let task = Task::RestartInPlace { epoch: held.epoch, closed: client_gate::must_close(seen) };
     Decision::act(seen, memory, Reason::Restart, [Step::Begin(task)])
 }
 
 /// There is no leader. A former primary takes the lease, unless the cluster continued without it or
 /// another member may still take writes.
-fn alone(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
+fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
     let view = seen.view();
     let ours = system_id::mismatch(&view, control).is_none() && seen.me.may_lead();
-    if !ours || !was_primary(control) || stale_key::overtaken(seen, &view, control).is_some() {
+    if !ours || !was_primary(control) || stale_key::key_obstacle(seen, &view, control).is_some() {
         return as_standby(seen, memory);
     }
-    let open = peers::unanswered(seen, &view, memory.election.lease_free_since.unwrap_or(seen.now));
+    let open =
+        peers::without_recent_answer(seen, &view, memory.election.lease_free_since.unwrap_or(seen.now));
     if !open.is_empty() {
         return Decision::act(seen, memory, Reason::AskOthers, peers::ask(seen, open));
     }
     let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
         .or_else(|| checks::primary_alive(seen))
-        .or_else(|| candidate::votes(seen, &view));
+        .or_else(|| candidate::quorum_obstacle(seen, &view));
     if let Some(obstacle) = obstacle {
-        let asked = peers::ask_again(seen, AGAIN);
-        return Decision::act(seen, memory, Reason::NotEligible(obstacle), asked).wake_by(seen.now + AGAIN);
+        let asked = peers::ask_again(seen, POLL_INTERVAL);
+        return Decision::act(seen, memory, Reason::NotEligible(obstacle), asked)
+            .wake_by(seen.now + POLL_INTERVAL);
     }
-    let steps = [timeline::acquire(seen, &memory)];
+    let steps = [timeline::acquire_step(seen, &memory)];
     Decision::act(seen, memory, Reason::Restart, steps)
 }
 

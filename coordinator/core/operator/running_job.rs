@@ -9,7 +9,7 @@ use dcs::Moment;
 
 use crate::decision::Decision;
 use crate::election::candidates;
-use crate::failure::joins;
+use crate::failure::is_rejoin;
 use crate::leader::{crash, handover};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{Job, Observation};
@@ -42,7 +42,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         // The server may continue to start without the job. Stop it before the lease is released.
         let mut memory = memory.clone();
         memory.intent = Some(StopIntent::GiveUp(because.clone()));
-        let told = requester(&job.task).map(|id| Step::Answer(id, RequestReply::RestartFailed));
+        let told = request_id(&job.task).map(|id| Step::Answer(id, RequestReply::RestartFailed));
         return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(told)));
     }
     let mut steps = Vec::new();
@@ -52,18 +52,19 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
             let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
             return Some(Decision::act(seen, memory.clone(), Reason::NotAwaited(to), steps));
         }
-        steps.extend(peers::ask_again(seen, AGAIN));
+        steps.extend(peers::ask_again(seen, POLL_INTERVAL));
     }
-    for request in seen.requests.open.iter().filter(|request| !performs(&job.task, memory, request.id)) {
-        match &request.wish {
+    for request in seen.requests.open.iter().filter(|request| !is_for_request(&job.task, memory, request.id))
+    {
+        match &request.action {
             // Cancel the running job only if the new copy is allowed.
             RequestedAction::Reinitialize { force, consent, .. }
-                if *force || gives_way(seen, memory, job, consent) =>
+                if *force || is_repeated_repair(seen, memory, job, consent) =>
             {
                 match may_reinitialize(seen, request.id, consent) {
-                    ReinitVerdict::Goes => steps.push(Step::Cancel),
-                    ReinitVerdict::Say(step) => steps.push(step),
-                    ReinitVerdict::Waits => {}
+                    ReinitVerdict::Start => steps.push(Step::Cancel),
+                    ReinitVerdict::Reply(step) => steps.push(step),
+                    ReinitVerdict::Wait => {}
                 }
             }
             // This restart was automatic and may have begun before the change that the operator
@@ -82,18 +83,18 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         Task::Promote { .. } => Reason::Promoting,
         _ => Reason::Busy(job.task.to_string()),
     };
-    let Some(since) = leader_starts(seen, job) else {
+    let Some(since) = leader_starting_since(seen, job) else {
         return Some(Decision::act(seen, memory.clone(), because, steps));
     };
     steps.extend(peers::poll_members(seen));
-    let budget = since + start_budget(seen, &job.task);
+    let budget = since + start_timeout(seen, &job.task);
     let again = if seen.now < budget { budget } else { seen.now + Duration::from_secs(1) };
     Some(Decision::act(seen, memory.clone(), because, steps).wake_by(again))
 }
 
 /// How soon the other members are asked again for their WAL position while this server does not
 /// end.
-const AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns true if the leader's shutdown only waits for a standby that does not answer.
 fn is_held_up(seen: &Observation, job: &Job) -> bool {
@@ -109,18 +110,18 @@ const EARLY_FAILURE_TIME: Duration = Duration::from_secs(10);
 
 /// Returns true if the job repeats a failed repair and has just begun. Then an operator's request
 /// goes first.
-fn gives_way(seen: &Observation, memory: &Memory, job: &Job, consent: &ReinitCheck) -> bool {
+fn is_repeated_repair(seen: &Observation, memory: &Memory, job: &Job, consent: &ReinitCheck) -> bool {
     let begun = *consent != ReinitCheck::Unasked || seen.now.since(job.since) < EARLY_FAILURE_TIME;
-    joins(&job.task) && memory.failed(joins).is_some() && begun
+    is_rejoin(&job.task) && memory.last_failure(is_rejoin).is_some() && begun
 }
 
 /// Returns true if the task runs for this request. Its result answers the request.
-fn performs(task: &Task, memory: &Memory, id: u64) -> bool {
-    requester(task) == Some(id)
+fn is_for_request(task: &Task, memory: &Memory, id: u64) -> bool {
+    request_id(task) == Some(id)
         || matches!(memory.intent, Some(StopIntent::RestartInPause { request, .. }) if request == id)
 }
 
-fn requester(task: &Task) -> Option<u64> {
+fn request_id(task: &Task) -> Option<u64> {
     match task {
         Task::Restart { request, .. } => *request,
         _ => None,
@@ -161,20 +162,20 @@ fn interrupted_by_ending(seen: &Observation, job: &Job) -> bool {
 
 /// Returns since when the leader's server has been starting, or promoting for a long time. For a
 /// restart the time counts from the end of the old server, because its checkpoint may take long.
-fn leader_starts(seen: &Observation, job: &Job) -> Option<Moment> {
+fn leader_starting_since(seen: &Observation, job: &Job) -> Option<Moment> {
     if !seen.holds_lease() || seen.settings.pause {
         return None;
     }
     match job.task {
         Task::RestartInPlace { .. } | Task::StartStandby { .. } => Some(job.since),
         // Most promotions finish before the other members could answer.
-        Task::Promote { .. } if seen.now.since(job.since) >= crash::TAKEOVER => Some(job.since),
+        Task::Promote { .. } if seen.now.since(job.since) >= crash::MAX_RESTART_TIME => Some(job.since),
         Task::Restart { standby: None, .. } => seen.postgres.down.filter(|down| *down >= job.since),
         _ => None,
     }
 }
 
-fn start_budget(seen: &Observation, task: &Task) -> Duration {
+fn start_timeout(seen: &Observation, task: &Task) -> Duration {
     let least = match task {
         // A promotion first replays the received WAL and runs the operator's script
         // (`pre_promote`).
@@ -187,19 +188,19 @@ fn start_budget(seen: &Observation, task: &Task) -> Duration {
 /// Returns a reason to release the lease, if the leader's server starts for too long or another
 /// member has its complete WAL.
 fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
-    let since = leader_starts(seen, job)?;
+    let since = leader_starting_since(seen, job)?;
     let spent = seen.now.since(since);
     // This applies only after a crash. A promotion or a requested restart should finish on this
     // node.
     let crashed = !matches!(job.task, Task::Restart { .. } | Task::Promote { .. });
     if crashed
         && let DataDirState::Present(control) = &seen.storage.data
-        && spent.max(crash::recovery(control)) > crash::TAKEOVER
-        && let Some(name) = candidates::complete_candidate(seen)
+        && spent.max(crash::estimated_recovery_time(control)) > crash::MAX_RESTART_TIME
+        && let Some(name) = candidates::candidate_with_all_wal(seen)
     {
         return Some(Reason::CandidateReady(name));
     }
-    let overdue = spent >= start_budget(seen, &job.task);
+    let overdue = spent >= start_timeout(seen, &job.task);
     (overdue && candidates::has_candidate(seen))
         .then(|| Reason::CannotStart(String::from("it did not take writes within primary_start_timeout")))
 }

@@ -28,7 +28,7 @@ pub fn compare_histories(
     own: &[(Timeline, Lsn)],
     leader: &LeaderHistory,
 ) -> HistoryComparison {
-    if let Some(fork) = parted(timeline, own, leader) {
+    if let Some(fork) = divergence_point(timeline, own, leader) {
         return HistoryComparison::Diverged { fork };
     }
     if timeline == leader.timeline && !was_primary {
@@ -52,7 +52,7 @@ pub fn compare_histories(
 /// Returns where two histories differ before their last timelines. The same timeline number that
 /// ended at different positions is not the same timeline (F103). `None` if they agree or this is
 /// unknown.
-fn parted(timeline: Timeline, own: &[(Timeline, Lsn)], leader: &LeaderHistory) -> Option<Lsn> {
+fn divergence_point(timeline: Timeline, own: &[(Timeline, Lsn)], leader: &LeaderHistory) -> Option<Lsn> {
     let same = |(passed, _): &&(Timeline, Lsn)| *passed < timeline.min(leader.timeline);
     let (mine, theirs) = (own.iter().filter(same), leader.switches.iter().filter(same));
     let unlike = mine.zip(theirs).find(|(one, other)| one != other);
@@ -66,7 +66,7 @@ fn parted(timeline: Timeline, own: &[(Timeline, Lsn)], leader: &LeaderHistory) -
 /// True if the cluster's `history` describes `timeline` in the same way as this server's history
 /// file.
 #[must_use]
-pub fn recorded(view: &ClusterView, timeline: Timeline, own: &[(Timeline, Lsn)]) -> bool {
+pub fn is_in_cluster_history(view: &ClusterView, timeline: Timeline, own: &[(Timeline, Lsn)]) -> bool {
     let rows = view.history.as_deref().unwrap_or_default();
     let told = |(timeline, at): &(Timeline, Lsn)| {
         rows.iter().find(|row| row.timeline == *timeline).map(|row| row.lsn == *at)
@@ -79,7 +79,7 @@ pub fn recorded(view: &ClusterView, timeline: Timeline, own: &[(Timeline, Lsn)])
 /// Returns the leader's history if it was read in this epoch and includes the leader's present
 /// timeline. A leader that recovered its key may have been promoted twice in one epoch.
 #[must_use]
-pub fn history_of<'a>(
+pub fn leader_history<'a>(
     seen: &'a Observation,
     view: &ClusterView,
     leader: &NodeName,

@@ -44,14 +44,14 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
         }
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
-        DataDirState::Unfinished(Unfinished::Rewind) => return rejoin::again(seen, memory, name),
-        DataDirState::Unseen | DataDirState::Present(_) => {}
+        DataDirState::Unfinished(Unfinished::Rewind) => return rejoin::resume_rewind(seen, memory, name),
+        DataDirState::NotRead | DataDirState::Present(_) => {}
     }
     if seen.postgres.process == ProcessState::Gone {
         return rejoin::start(seen, memory, name);
     }
     match seen.standby() {
-        None => starting(seen, memory, name),
+        None => wait_for_server(seen, memory, name),
         Some((running, standby)) => follow(seen, memory, name, running, standby),
     }
 }
@@ -59,7 +59,7 @@ pub fn decide(seen: &Observation, memory: Memory, name: &NodeName) -> Decision {
 /// The store was restored from a backup, and its old leader key names `name`. Waits until the key
 /// expires or is released. Replicates from `name` only if this node needs a new copy, or if `name`
 /// really leads and neither a synchronous mode nor `failsafe_mode` is on.
-pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
+pub fn wait_after_store_rollback(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
     if seen.may_write() {
         return step_down(seen, memory, Reason::StepDown(name));
     }
@@ -71,7 +71,7 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
     );
     let wished = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }))
         || seen.storage.data == DataDirState::Empty;
-    if wished || (leads && !store_rollback::guarded(seen)) {
+    if wished || (leads && !store_rollback::needs_protection(seen)) {
         return decide(seen, memory, &name);
     }
     let lately = |asked: Moment| asked >= since && seen.now.since(asked) < seen.settings.loop_wait;
@@ -79,7 +79,8 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
         let asked = Step::Ask([name.clone()].into_iter().collect());
         return Decision::act(seen, memory, Reason::OldKey(name), [asked]);
     }
-    let waits = memory.waits(seen.now, |task| matches!(task, Task::StartStandby { .. })).is_some();
+    let waits =
+        memory.failure_in_backoff(seen.now, |task| matches!(task, Task::StartStandby { .. })).is_some();
     let answers = peer.is_none_or(|peer| peer.answer != PeerReply::Waiting);
     if seen.postgres.process == ProcessState::Gone
         && matches!(seen.storage.data, DataDirState::Present(_))
@@ -94,7 +95,7 @@ pub fn hold(seen: &Observation, memory: Memory, name: NodeName) -> Decision {
 
 /// Postgres does not answer yet. Sets the upstream, because a standby may have to stream before it
 /// is consistent.
-fn starting(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
+fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
     let view = seen.view();
     let wanted = upstream::upstream(seen, &view, name);
     let standby = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal);
@@ -106,7 +107,7 @@ fn starting(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision
         return Decision::wait(seen, memory, Reason::KeptOut(why));
     }
     let epoch = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
-    let doubtful = seen.postgres.silent_since.map(|since| since + DOUBTFUL);
+    let doubtful = seen.postgres.silent_since.map(|since| since + CONSISTENCY_TIMEOUT);
     match doubtful.filter(|_| {
         standby && memory.replica.inconsistent != epoch && history::leader_takes_writes(&view, name)
     }) {
@@ -121,7 +122,7 @@ fn starting(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision
 
 /// How long a standby may take to become consistent. After that it is stopped and its history is
 /// compared, because the leader may not have the WAL that it needs.
-const DOUBTFUL: Duration = Duration::from_secs(60);
+const CONSISTENCY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps a running standby in order: its upstream, its history and its slots.
 fn follow(
@@ -133,28 +134,29 @@ fn follow(
 ) -> Decision {
     let view = seen.view();
     memory.intent = None;
-    if let Some(decision) = turn_to(seen, &memory, name, &view, running) {
+    if let Some(decision) = change_upstream(seen, &memory, name, &view, running) {
         return decision;
     }
-    if let Some(decision) = compare(seen, &mut memory, name, &view, running) {
+    if let Some(decision) = compare_with_leader(seen, &mut memory, name, &view, running) {
         return decision;
     }
-    if let Some(decision) = turn_to(seen, &memory, name, &view, running) {
+    if let Some(decision) = change_upstream(seen, &memory, name, &view, running) {
         return decision;
     }
-    let stuck = running.insufficient.then(|| enlarge(seen, &memory)).flatten();
+    let stuck = running.settings_too_low.then(|| handle_low_settings(seen, &memory)).flatten();
     if let Some(decision) = stuck.or_else(|| copy_slots(seen, &memory, name, &view)) {
         return decision;
     }
-    let mut steps: Vec<Step> = look_again(seen, &mut memory, name, &view, standby).into_iter().collect();
-    steps.extend(slots::keep(seen, &mut memory));
+    let mut steps: Vec<Step> =
+        reread_leader_history(seen, &mut memory, name, &view, standby).into_iter().collect();
+    steps.extend(slots::due_changes(seen, &mut memory));
     Decision::act(seen, memory, Reason::Following(name.clone()), steps)
 }
 
 /// Replay is paused because the primary has larger settings than this standby (Postgres 14 and
 /// later). A restart applies the cluster's settings, which are as large (P241).
-fn enlarge(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    if memory.waits(seen.now, |task| matches!(task, Task::Restart { .. })).is_some() {
+fn handle_low_settings(seen: &Observation, memory: &Memory) -> Option<Decision> {
+    if memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_some() {
         return None;
     }
     leave::before_stopping(seen, memory).or_else(|| Some(restart_with_larger_limits(seen, memory)))
@@ -176,7 +178,7 @@ fn copy_slots(seen: &Observation, memory: &Memory, name: &NodeName, view: &Clust
         .leader
         .as_ref()
         .is_some_and(|key| memory.replica.same_history == Some((name.clone(), key.epoch)));
-    let waits = memory.waits(seen.now, |task| matches!(task, Task::CopySlots { .. })).is_some();
+    let waits = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::CopySlots { .. })).is_some();
     let slots = slots::to_copy(seen, memory);
     if !agrees
         || waits
@@ -196,7 +198,7 @@ fn copy_slots(seen: &Observation, memory: &Memory, name: &NodeName, view: &Clust
 
 /// Changes the upstream if this standby should stream from another server. Keeps it while the
 /// address of the leader is not known.
-fn turn_to(
+fn change_upstream(
     seen: &Observation,
     memory: &Memory,
     name: &NodeName,
@@ -213,11 +215,11 @@ fn turn_to(
 
 /// How long a standby may be without a stream before its history is compared again. The leader's
 /// history may have been read before its promotion, or this standby has replayed more since.
-const IDLE: Duration = Duration::from_secs(5);
+const NO_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the leader's history again if this standby does not stream although the leader takes
 /// writes.
-fn look_again(
+fn reread_leader_history(
     seen: &Observation,
     memory: &mut Memory,
     name: &NodeName,
@@ -229,7 +231,7 @@ fn look_again(
         return None;
     }
     let since = *memory.replica.not_streaming_since.get_or_insert(seen.now);
-    if seen.now.since(since) < IDLE {
+    if seen.now.since(since) < NO_STREAM_TIMEOUT {
         return None;
     }
     memory.replica.not_streaming_since = Some(seen.now);
@@ -238,7 +240,7 @@ fn look_again(
 }
 
 /// Compares this standby's history with the leader's, once per epoch, when the leader takes writes.
-fn compare(
+fn compare_with_leader(
     seen: &Observation,
     memory: &mut Memory,
     name: &NodeName,
@@ -249,18 +251,18 @@ fn compare(
     let key = Some((name.clone(), epoch));
     // After a restore of the cluster, the leader has a new timeline in the same epoch.
     let streams = running.standby.as_ref().is_some_and(|standby| standby.streaming);
-    if view.last_restore.is_some() && !streams && history::history_of(seen, view, name).is_none() {
+    if view.last_restore.is_some() && !streams && history::leader_history(seen, view, name).is_none() {
         memory.replica.same_history = None;
     }
     if memory.replica.same_history == key || !history::leader_takes_writes(view, name) {
         return None;
     }
-    let Some(history) = history::history_of(seen, view, name) else {
+    let Some(history) = history::leader_history(seen, view, name) else {
         let mut decision =
             rejoin::read_leader_history(seen, memory.clone(), name, Reason::Following(name.clone()));
         if decision.steps.is_empty() {
             // The leader's history is not available yet. Keep the slots that other members need.
-            decision.steps = slots::keep(seen, &mut decision.memory).into_iter().collect();
+            decision.steps = slots::due_changes(seen, &mut decision.memory).into_iter().collect();
         }
         return Some(decision);
     };
@@ -271,9 +273,14 @@ fn compare(
             memory.replica.same_history = key;
             None
         }
-        HistoryComparison::Diverged { .. } if unsure(seen, memory, running, history.timeline) => Some(
-            Decision::wait(seen, memory.clone(), Reason::Following(name.clone())).wake_by(seen.now + IDLE),
-        ),
+        HistoryComparison::Diverged { .. }
+            if is_timeline_uncertain(seen, memory, running, history.timeline) =>
+        {
+            Some(
+                Decision::wait(seen, memory.clone(), Reason::Following(name.clone()))
+                    .wake_by(seen.now + NO_STREAM_TIMEOUT),
+            )
+        }
         HistoryComparison::Diverged { fork } => {
             // Remember the result, because the files of a stopped standby show less than a running
             // server.
@@ -286,13 +293,18 @@ fn compare(
 
 /// True while a standby that does not stream yet may report an old timeline: that of its last
 /// restart point. Wait until it had time to stream before its history is judged.
-fn unsure(seen: &Observation, memory: &mut Memory, running: &RunningPostgres, leaders: Timeline) -> bool {
+fn is_timeline_uncertain(
+    seen: &Observation,
+    memory: &mut Memory,
+    running: &RunningPostgres,
+    leaders: Timeline,
+) -> bool {
     let streaming = running.standby.as_ref().is_some_and(|standby| standby.streaming);
     if streaming || running.timeline >= leaders {
         return false;
     }
     let since = *memory.replica.not_streaming_since.get_or_insert(seen.now);
-    seen.now.since(since) < IDLE
+    seen.now.since(since) < NO_STREAM_TIMEOUT
 }
 
 /// The operator asked for a new copy: stops Postgres, moves the old data directory aside, and
@@ -309,11 +321,11 @@ fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Deci
             }
             decision
         }
-        (_, ProcessState::Postmaster | ProcessState::Remnants) => {
+        (_, ProcessState::Postmaster | ProcessState::Leftovers) => {
             stop(seen, memory, because, StopMode::Immediate)
         }
         (_, ProcessState::Gone) => {
-            if let Some(failure) = memory.failed(|task| matches!(task, Task::Reclone { .. })) {
+            if let Some(failure) = memory.last_failure(|task| matches!(task, Task::Reclone { .. })) {
                 let because = Reason::CannotRejoin(failure.what.clone());
                 // The old data directory is still complete, so start it again, also in pause.
                 (memory.intent, memory.failure) = (Some(StopIntent::Demote), None);

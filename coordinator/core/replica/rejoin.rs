@@ -8,13 +8,13 @@ use config::NodeName;
 use dcs::{ClusterView, Epoch, Lsn, Timeline};
 
 use crate::decision::Decision;
-use crate::failure::{Failure, joins};
+use crate::failure::{Failure, is_rejoin};
 use crate::memory::Memory;
 use crate::observation::{LeaderHistory, Observation};
 use crate::postgres::{ControlData, ControlState, DataDirState, ProcessState, Unfinished};
 use crate::reason::Reason;
 use crate::replica::history::{
-    HistoryComparison, compare_histories, history_of, leader_serves, leader_takes_writes,
+    HistoryComparison, compare_histories, leader_history, leader_serves, leader_takes_writes,
 };
 use crate::replica::upstream;
 use crate::step::Step;
@@ -53,7 +53,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let DataDirState::Present(control) = &seen.storage.data else {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     };
-    let waits = memory.waits(seen.now, |task| {
+    let waits = memory.failure_in_backoff(seen.now, |task| {
         matches!(task, Task::StartStandby { .. } | Task::RecoverCrash | Task::Reclone { .. })
     });
     if let Some(failure) = waits {
@@ -77,24 +77,24 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     if !leader_serves(&view, leader) {
         return Decision::wait(seen, memory, Reason::LeaderNotReady(leader.clone()));
     }
-    let known = history_of(seen, &view, leader);
+    let known = leader_history(seen, &view, leader);
     // A standby leader never reports a settled history. It is good enough to follow, but not to
     // rewind from.
     let enough = |history: &&LeaderHistory| {
-        history.settled || !checkpointed(&view, leader) || !leader_takes_writes(&view, leader)
+        history.settled || !has_leader_checkpoint(&view, leader) || !leader_takes_writes(&view, leader)
     };
     let Some(history) = known.filter(enough) else {
         return read_leader_history(seen, memory, leader, Reason::ReadLeaderHistory(leader.clone()));
     };
     if let Some((.., fork)) = verdict {
-        return diverged(seen, memory, leader, control, history, fork);
+        return handle_divergence(seen, memory, leader, control, history, fork);
     }
     if ran_as_standby(control) {
-        return doubt(seen, memory, leader, control, history);
+        return handle_failed_start(seen, memory, leader, control, history);
     }
     let clean = control.state == ControlState::ShutDown;
     // Only standbys of the leader can be on its timeline, and this server was a primary (F103).
-    let reached = control.reached();
+    let reached = control.wal_end_timeline();
     let twin = reached == history.timeline;
     // This server was promoted without a checkpoint since, and the leader was never on that
     // timeline. All of its WAL there is its own.
@@ -117,7 +117,7 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
             start_standby(seen, memory, &view, leader)
         }
         Some(HistoryComparison::Diverged { fork }) if clean || twin || !can_rewind(seen, control) => {
-            diverged(seen, memory, leader, control, history, fork)
+            handle_divergence(seen, memory, leader, control, history, fork)
         }
         _ if can_rewind(seen, control) => {
             Decision::act(seen, memory, Reason::RecoverFirst, [Step::Begin(Task::RecoverCrash)])
@@ -130,12 +130,12 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
 /// refuses to start if the leader's history left this timeline before the local WAL ends.
 fn failed_to_follow(memory: &Memory, epoch: Option<&(NodeName, Epoch)>) -> bool {
     let hung = epoch.is_some() && memory.replica.inconsistent.as_ref() == epoch;
-    hung || memory.failed(|task| matches!(task, Task::StartStandby { .. })).is_some()
+    hung || memory.last_failure(|task| matches!(task, Task::StartStandby { .. })).is_some()
 }
 
 /// A standby failed to start or to become consistent. Checks if the WAL that it must replay goes
 /// past the position where the leader left its timeline.
-fn doubt(
+fn handle_failed_start(
     seen: &Observation,
     memory: Memory,
     leader: &NodeName,
@@ -151,7 +151,9 @@ fn doubt(
         {
             Decision::act(seen, memory, Reason::RecoverFirst, [Step::Begin(Task::RecoverCrash)])
         }
-        HistoryComparison::Diverged { fork } => diverged(seen, memory, leader, control, history, fork),
+        HistoryComparison::Diverged { fork } => {
+            handle_divergence(seen, memory, leader, control, history, fork)
+        }
         HistoryComparison::Agrees => start_standby(seen, memory, &seen.view(), leader),
     }
 }
@@ -177,7 +179,7 @@ fn start_standby(seen: &Observation, mut memory: Memory, view: &ClusterView, lea
 }
 
 /// True if the leader has completed a checkpoint on its timeline.
-fn checkpointed(view: &ClusterView, leader: &NodeName) -> bool {
+fn has_leader_checkpoint(view: &ClusterView, leader: &NodeName) -> bool {
     view.members.get(leader).is_some_and(|member| !member.checkpoint_pending)
 }
 
@@ -186,7 +188,7 @@ fn can_rewind(seen: &Observation, control: &ControlData) -> bool {
 }
 
 /// The local WAL is not part of the leader's history. Rewinds, or clones again if that is allowed.
-fn diverged(
+fn handle_divergence(
     seen: &Observation,
     mut memory: Memory,
     leader: &NodeName,
@@ -194,13 +196,13 @@ fn diverged(
     history: &LeaderHistory,
     fork: Lsn,
 ) -> Decision {
-    let because = Reason::Diverged { fork, timeline: control.reached() };
+    let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {
         return read_leader_history(seen, memory, leader, Reason::WaitForSettled(leader.clone()));
     }
     // `pg_rewind` compares timeline numbers. If they are equal, it changes nothing and reports
     // success.
-    let twins = control.reached() == history.timeline;
+    let twins = control.wal_end_timeline() == history.timeline;
     if can_rewind(seen, control) && !twins {
         return rewind(seen, memory, leader, because, 1);
     }
@@ -221,9 +223,9 @@ fn diverged(
 
 /// A rewind was interrupted. Repeats it from the present leader, or clones again if that is
 /// allowed.
-pub fn again(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
+pub fn resume_rewind(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
     let view = seen.view();
-    if !leader_takes_writes(&view, leader) || !checkpointed(&view, leader) {
+    if !leader_takes_writes(&view, leader) || !has_leader_checkpoint(&view, leader) {
         return Decision::wait(seen, memory, Reason::WaitForSettled(leader.clone()));
     }
     if seen.postgres.process != ProcessState::Gone {
@@ -236,7 +238,7 @@ pub fn again(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision 
 /// Runs `pg_rewind`. After `enough` failures it clones instead, if that is allowed: the first time
 /// at once. If a rewind or clone from this leader failed recently, it waits first.
 fn rewind(seen: &Observation, memory: Memory, leader: &NodeName, because: Reason, enough: u32) -> Decision {
-    let failed = memory.failed(joins).cloned();
+    let failed = memory.last_failure(is_rejoin).cloned();
     let clones = |failed: &&Failure| {
         let last = matches!(failed.task, Task::Rewind { .. });
         let allowed = seen.me.repair.after_failed_rewind || seen.me.repair.when_diverged;

@@ -24,7 +24,7 @@ pub fn source(
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let may = (streams && seen.postgres.upstream == wanted)
         || memory.replica.same_history == epoch
-        || history::recorded(view, timeline, &seen.storage.timelines.own);
+        || history::is_in_cluster_history(view, timeline, &seen.storage.timelines.own);
     wanted.filter(|_| may)
 }
 

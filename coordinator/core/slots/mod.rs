@@ -18,7 +18,9 @@ use dcs::{ClusterView, Lsn, StatusRecord};
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::postgres::{ReplicationSlot, RunningPostgres};
-use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
+use crate::slots::ownership::{
+    has_slot_consumers, is_kept_by_postgres, is_member_slot, is_postgres_own, was_lost_in_failover,
+};
 use crate::slots::wanted::{SlotConsumer, SlotKind, WantedSlot};
 use crate::step::{SlotChange, SlotDropReason, Step};
 pub use problems::{SlotProblem, problems, shared_slot};
@@ -37,11 +39,11 @@ pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
     for (name, wanted) in &wanted {
         match running.slots.iter().find(|slot| slot.name == **name) {
             None if matches!(wanted.kind, SlotKind::Logical { .. })
-                && is_missed(memory, view, running, name) => {}
+                && was_lost_in_failover(memory, view, running, name) => {}
             None => changes.extend(create(name, wanted, running)),
             Some(slot) if is_kept_by_postgres(slot, running) => {}
             Some(slot) => {
-                let Some(drop) = unfit(seen, view, running, wanted, slot) else {
+                let Some(drop) = drop_if_unusable(seen, view, running, wanted, slot) else {
                     changes.extend(advance(slot, wanted, running));
                     continue;
                 };
@@ -56,7 +58,7 @@ pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
     changes.extend(unknown.filter_map(|slot| {
-        let why = needless(seen, memory, view, running, slot)?;
+        let why = reason_to_drop(seen, memory, view, running, slot)?;
         may_drop(seen, view, running, &slot.name).then(|| SlotChange::Drop(slot.name.clone(), why))
     }));
     changes
@@ -64,7 +66,7 @@ pub fn changes(seen: &Observation, memory: &Memory) -> Vec<SlotChange> {
 
 /// Advances the leader's slots while the store is unreachable, using positions that the members
 /// report. Does not create or drop slots.
-pub fn follow(seen: &Observation, memory: &mut Memory) -> Option<Step> {
+pub fn advance_without_store(seen: &Observation, memory: &mut Memory) -> Option<Step> {
     let due = memory.slots.updated_at.is_none_or(|at| seen.now.since(at) >= seen.settings.loop_wait);
     let mut changes = if due { changes(seen, memory) } else { Vec::new() };
     changes.retain(|change| matches!(change, SlotChange::Advance(..)));
@@ -76,8 +78,8 @@ pub fn follow(seen: &Observation, memory: &mut Memory) -> Option<Step> {
 }
 
 /// Returns due slot changes: once per `loop_wait`, and at once if a slot must be created.
-pub fn keep(seen: &Observation, memory: &mut Memory) -> Option<Step> {
-    remember(seen, memory);
+pub fn due_changes(seen: &Observation, memory: &mut Memory) -> Option<Step> {
+    update_memory(seen, memory);
     let changes = changes(seen, memory);
     let due = memory.slots.updated_at.is_none_or(|at| seen.now.since(at) >= seen.settings.loop_wait);
     let lately = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
@@ -129,7 +131,7 @@ fn is_in_the_way(
     running.syncs_slots
         && !slot.physical
         && !slot.synced
-        && !has_originals(seen, running)
+        && !has_slot_consumers(seen, running)
         && view.status.failover_slots.contains(&slot.name)
 }
 
@@ -155,7 +157,7 @@ pub fn inherit_logical_slots(
 }
 
 /// Returns the logical slots that a new leader should have, as published by the last leader.
-fn needed<'a>(
+fn published_logical_slots<'a>(
     settings: &'a config::ClusterConfig,
     view: &'a ClusterView,
 ) -> impl Iterator<Item = &'a String> {
@@ -171,14 +173,14 @@ pub fn lacks_failover_slots(seen: &Observation) -> bool {
     let (Some(view), Some(running)) = (&seen.store.view, &seen.postgres.running) else { return false };
     let here = |name: &String| running.slots.iter().any(|slot| slot.name == *name);
     running.syncs_slots
-        && !has_originals(seen, running)
+        && !has_slot_consumers(seen, running)
         && view.status.failover_slots.iter().any(|name| !here(name))
 }
 
 /// Returns the logical slots that the leader has and a member lacks, so their consumers could not
 /// continue there. Empty if the member does not report its slots, as with Patroni.
 #[must_use]
-pub fn lacked_by(
+pub fn missing_on_member(
     settings: &config::ClusterConfig,
     view: &ClusterView,
     leader: Option<&BTreeSet<String>>,
@@ -186,7 +188,10 @@ pub fn lacked_by(
 ) -> Vec<String> {
     let Some(there) = member else { return Vec::new() };
     let here = |name: &String| leader.is_none_or(|leader| leader.contains(name));
-    needed(settings, view).filter(|name| here(name) && !there.contains(*name)).cloned().collect()
+    published_logical_slots(settings, view)
+        .filter(|name| here(name) && !there.contains(*name))
+        .cloned()
+        .collect()
 }
 
 /// Returns the logical slots that this leader has, or had before it stopped, and that the member
@@ -198,7 +203,7 @@ pub fn left_behind(seen: &Observation, view: &ClusterView, name: &config::NodeNa
     let own = seen.postgres.running.as_ref().map(|running| {
         running.slots.iter().filter(|slot| !slot.lost).map(|slot| slot.name.clone()).collect()
     });
-    lacked_by(&seen.settings, view, own.as_ref(), answer.logical_slots.as_ref())
+    missing_on_member(&seen.settings, view, own.as_ref(), answer.logical_slots.as_ref())
 }
 
 /// Returns the message about logical slots that a candidate lacks.
@@ -212,7 +217,7 @@ pub fn left_behind_text(candidate: &str, slots: &[String]) -> String {
 }
 
 /// Records which slots exist, when each was last used, and since when a standby lacks one.
-fn remember(seen: &Observation, memory: &mut Memory) {
+fn update_memory(seen: &Observation, memory: &mut Memory) {
     let Some(running) = &seen.postgres.running else { return };
     let here = |name: &str| running.slots.iter().any(|slot| slot.name == name);
     memory.slots.last_used.retain(|name, _| here(name));
@@ -237,7 +242,7 @@ fn remember(seen: &Observation, memory: &mut Memory) {
 
 /// Returns why a slot can be dropped that neither a member nor the settings name. A recently used
 /// slot is kept for `member_slots_ttl`, because its consumer may only have lost the connection.
-fn needless(
+fn reason_to_drop(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
@@ -247,7 +252,7 @@ fn needless(
     if is_in_the_way(seen, view, running, slot) {
         return Some(SlotDropReason::Blocks);
     }
-    let original = has_originals(seen, running);
+    let original = has_slot_consumers(seen, running);
     if slot.failover || is_kept_by_postgres(slot, running) || (original && is_postgres_own(&slot.name)) {
         return None;
     }
@@ -256,7 +261,7 @@ fn needless(
         seen.settings.slots.permanent.get(&slot.name),
         Some(PermanentSlot::Physical { only: Some(_) })
     );
-    if elsewhere || is_members(view, slot) {
+    if elsewhere || is_member_slot(view, slot) {
         return Some(SlotDropReason::Unknown);
     }
     let used = memory.slots.last_used.get(&slot.name)?;
@@ -266,7 +271,7 @@ fn needless(
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A
 /// slot from the settings stays if it is in use or the leader has no better one: a new slot would
 /// hide missing changes.
-fn unfit(
+fn drop_if_unusable(
     seen: &Observation,
     view: &ClusterView,
     running: &RunningPostgres,
@@ -277,7 +282,7 @@ fn unfit(
     let settled = !seen.holds_lease() || seen.is_primary();
     let why = if is_in_the_way(seen, view, running, slot) {
         SlotDropReason::Blocks
-    } else if !wanted.is(slot) {
+    } else if !wanted.has_type(slot) {
         SlotDropReason::Different
     } else if slot.lost {
         SlotDropReason::Lost
@@ -290,7 +295,7 @@ fn unfit(
     };
     let last = wanted.permanent
         && matches!(why, SlotDropReason::Different | SlotDropReason::Lost)
-        && (has_originals(seen, running) || !view.status.slots.contains_key(&slot.name));
+        && (has_slot_consumers(seen, running) || !view.status.slots.contains_key(&slot.name));
     (!slot.active && !last).then(|| SlotChange::Drop(slot.name.clone(), why))
 }
 
@@ -313,7 +318,7 @@ fn advance(slot: &ReplicationSlot, wanted: &WantedSlot, running: &RunningPostgre
 }
 
 /// How long to wait for Postgres 17 to synchronize a slot to a standby.
-const SYNCED: Duration = Duration::from_secs(10);
+const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns logical slots to copy from the leader, which requires a stop of this standby. Waits
 /// until this standby has replayed the position that the slot's consumer has confirmed.
@@ -337,7 +342,7 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
         // standby was created.
         let comes = running.syncs_slots && view.status.failover_slots.contains(name);
         let since = memory.slots.missing_since.get(name);
-        let late = since.is_some_and(|since| seen.now.since(*since) >= SYNCED);
+        let late = since.is_some_and(|since| seen.now.since(*since) >= SLOT_SYNC_TIMEOUT);
         running.slots.iter().all(|slot| slot.name != name) && (!comes || late)
     };
     wanted::wanted(seen, memory, view)
@@ -350,7 +355,7 @@ pub fn to_copy(seen: &Observation, memory: &Memory) -> BTreeSet<String> {
 
 /// Advances this standby's slots to the positions that the leader reports in failsafe mode.
 #[must_use]
-pub fn told(seen: &Observation, slots: &BTreeMap<String, Lsn>) -> Vec<SlotChange> {
+pub fn advance_in_failsafe_mode(seen: &Observation, slots: &BTreeMap<String, Lsn>) -> Vec<SlotChange> {
     let Some(running) = seen.postgres.running.as_ref().filter(|running| running.standby.is_some()) else {
         return Vec::new();
     };

@@ -9,7 +9,7 @@ use crate::tags::slot_name;
 
 /// True if clients use the slots of this server. On other servers they are copies of the leader's
 /// slots.
-pub fn has_originals(seen: &Observation, running: &RunningPostgres) -> bool {
+pub fn has_slot_consumers(seen: &Observation, running: &RunningPostgres) -> bool {
     running.standby.is_none() || seen.holds_lease()
 }
 
@@ -20,7 +20,12 @@ pub fn is_kept_by_postgres(slot: &ReplicationSlot, running: &RunningPostgres) ->
 
 /// True if an earlier leader had this logical slot, also if the slot had lost changes, and this
 /// server never had it. Do not create it: its consumer would skip changes without an error.
-pub fn is_missed(memory: &Memory, view: &ClusterView, running: &RunningPostgres, name: &str) -> bool {
+pub fn was_lost_in_failover(
+    memory: &Memory,
+    view: &ClusterView,
+    running: &RunningPostgres,
+    name: &str,
+) -> bool {
     let status = &view.status;
     let known = status.slots.contains_key(name) || status.lost_slots.contains(name);
     running.standby.is_none() && known && !memory.slots.existed.contains(name)
@@ -39,7 +44,7 @@ pub fn is_postgres_own(name: &str) -> bool {
 
 /// True if the slot belongs to a member. That member streams from another server now, and gets a
 /// slot wherever it should stream from.
-pub fn is_members(view: &ClusterView, slot: &ReplicationSlot) -> bool {
+pub fn is_member_slot(view: &ClusterView, slot: &ReplicationSlot) -> bool {
     slot.physical && view.members.keys().any(|member| slot_name(member.as_str()) == slot.name)
 }
 

@@ -11,7 +11,9 @@ use dcs::ClusterView;
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
-use crate::slots::ownership::{has_originals, is_kept_by_postgres, is_members, is_missed, is_postgres_own};
+use crate::slots::ownership::{
+    has_slot_consumers, is_kept_by_postgres, is_member_slot, is_postgres_own, was_lost_in_failover,
+};
 use crate::slots::wanted::{SlotKind, WantedSlot, is_ignored, wanted};
 use crate::tags::slot_name;
 
@@ -44,16 +46,16 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
     if seen.settings.standby_cluster.is_some() {
         return told;
     }
-    let original = has_originals(seen, running);
+    let original = has_slot_consumers(seen, running);
     let wanted = wanted(seen, memory, view);
     for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.permanent && original) {
         match running.slots.iter().find(|slot| slot.name == **name) {
-            None => told.extend(missing(seen, memory, view, running, name)),
-            Some(slot) => told.extend(unfit(wanted, slot)),
+            None => told.extend(missing_slot(seen, memory, view, running, name)),
+            Some(slot) => told.extend(unusable_slot(wanted, slot)),
         }
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
-    told.extend(unknown.filter_map(|slot| unnamed(seen, view, running, slot, original)));
+    told.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, original)));
     told
 }
 
@@ -69,7 +71,7 @@ pub fn shared_slot(view: &ClusterView, me: &NodeName) -> Option<SlotProblem> {
 }
 
 /// Reports a slot that the last leader had and this server never had.
-fn missing(
+fn missing_slot(
     seen: &Observation,
     memory: &Memory,
     view: &ClusterView,
@@ -79,7 +81,7 @@ fn missing(
     let Some(PermanentSlot::Logical { plugin, .. }) = seen.settings.slots.permanent.get(name) else {
         return None;
     };
-    is_missed(memory, view, running, name).then(|| {
+    was_lost_in_failover(memory, view, running, name).then(|| {
         let cause = match view.status.lost_slots.contains(name) {
             true => {
                 "an earlier leader had removed WAL that its reader needs, or this was a standby cluster, and a new slot \
@@ -98,9 +100,9 @@ fn missing(
 }
 
 /// Reports a slot that has lost WAL or differs from the settings.
-fn unfit(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProblem> {
+fn unusable_slot(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProblem> {
     let name = &slot.name;
-    if !wanted.is(slot) {
+    if !wanted.has_type(slot) {
         let is = match (&slot.database, &slot.plugin) {
             (Some(database), Some(plugin)) => format!("of database {database} and plugin {plugin}"),
             _ => String::from("physical"),
@@ -133,7 +135,7 @@ fn unfit(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProblem> {
 
 /// Reports a slot that the settings do not name: it will be dropped, or it is the last copy of a
 /// slot that the leader lacks.
-fn unnamed(
+fn unconfigured_slot(
     seen: &Observation,
     view: &ClusterView,
     running: &RunningPostgres,
@@ -158,7 +160,7 @@ fn unnamed(
         });
     }
     let kept = view.status.retain_slots.contains(name)
-        || is_members(view, slot)
+        || is_member_slot(view, slot)
         || (original && is_postgres_own(name));
     (!kept).then(|| {
         let way_out = format!(

@@ -26,12 +26,12 @@ pub fn standby_slots(seen: &Observation, listed: &str) -> Option<String> {
             running.is_none_or(|running| running.slots.iter().any(|slot| slot.physical && slot.name == name));
         here && !view.status.retain_slots.contains(name)
     };
-    Some(list(listed, &seen.me.name, &view.members, others))
+    Some(compute_list(listed, &seen.me.name, &view.members, others))
 }
 
 /// Computes the list. If the operator's list names this member, the list includes all members that
 /// can lead: one of them is the old leader.
-fn list(
+fn compute_list(
     listed: &str,
     me: &NodeName,
     members: &BTreeMap<NodeName, Member>,
@@ -47,7 +47,7 @@ fn list(
             true => true,
             false => listed.contains(&&*mine) && !is_true(member.tags.get("nofailover")),
         };
-        if meant && follows(member, me, members) {
+        if meant && streams_from_here(member, me, members) {
             names.insert(slot.to_string());
         }
     }
@@ -58,7 +58,7 @@ fn list(
 }
 
 /// True if this member's Postgres runs and streams, or would stream, from here.
-fn follows(member: &Member, me: &NodeName, members: &BTreeMap<NodeName, Member>) -> bool {
+fn streams_from_here(member: &Member, me: &NodeName, members: &BTreeMap<NodeName, Member>) -> bool {
     let from = member.tags.get("replicatefrom").and_then(serde_json::Value::as_str);
     let elsewhere =
         from.is_some_and(|from| from != me.as_str() && members.keys().any(|name| name.as_str() == from));
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn a_leader_waits_for_the_others_and_not_for_itself() {
         let three = members(&["n1", "n2", "node-3"]);
-        let on = |me, listed| list(listed, &name(me), &three, |_| false);
+        let on = |me, listed| compute_list(listed, &name(me), &three, |_| false);
         assert_eq!(on("n1", "n2,node_3"), "n2,node_3");
         assert_eq!(on("n2", "n2,node_3"), "n1,node_3", "in the place of its own name the last leader's");
         assert_eq!(on("node-3", "n2, node_3"), "n1,n2");
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn nothing_waits_for_a_member_that_does_not_stream_from_here() {
         let mut four = members(&["n1", "n2", "n3", "n4"]);
-        let on = |members: &_, listed| list(listed, &name("n1"), members, |other| other == "site2");
+        let on = |members: &_, listed| compute_list(listed, &name("n1"), members, |other| other == "site2");
         assert_eq!(on(&four, "n2,n3,n9,site2"), "n2,n3,site2", "n9 is gone");
         four.get_mut(&name("n2")).unwrap().state = "creating replica".to_string();
         four.get_mut(&name("n3")).unwrap().tags = [("replicatefrom".to_string(), json!("n2"))].into();

@@ -60,7 +60,7 @@ pub enum SlotKind {
 impl WantedSlot {
     /// True if the slot has this type.
     #[must_use]
-    pub fn is(&self, slot: &ReplicationSlot) -> bool {
+    pub fn has_type(&self, slot: &ReplicationSlot) -> bool {
         match &self.kind {
             SlotKind::Physical => slot.physical,
             SlotKind::Logical { database, plugin } => {
@@ -73,7 +73,7 @@ impl WantedSlot {
 }
 
 /// True if other members stream from this server, because it holds the lease or is a primary.
-fn leads(seen: &Observation) -> bool {
+fn is_upstream(seen: &Observation) -> bool {
     seen.holds_lease() || seen.is_primary()
 }
 
@@ -88,12 +88,12 @@ pub fn wanted<'a>(
     memory: &'a Memory,
     view: &'a ClusterView,
 ) -> BTreeMap<Cow<'a, str>, WantedSlot> {
-    let mut wanted = of_members(seen, view);
+    let mut wanted = member_slots(seen, view);
     let mine = slot_name(seen.me.name.as_str());
     if !seen.me.tags.may_lead() {
         return wanted;
     }
-    for slot in kept(seen, memory, view) {
+    for slot in former_member_slots(seen, memory, view) {
         if slot != mine {
             let away =
                 WantedSlot { kind: SlotKind::Physical, user: SlotConsumer::Away, to: None, permanent: false };
@@ -101,14 +101,14 @@ pub fn wanted<'a>(
         }
     }
     for (name, slot) in &seen.settings.slots.permanent {
-        let Some(kind) = permanent(seen, view, slot) else { continue };
+        let Some(kind) = permanent_slot_type(seen, view, slot) else { continue };
         // Slots of members take precedence, and a member needs no slot on itself.
         if wanted.contains_key(name.as_str()) || (*name == mine && kind == SlotKind::Physical) {
             continue;
         }
         let follower = view.members.iter().find(|(member, _)| slot_name(member.as_str()) == *name);
         let cascades = follower.is_some_and(|(_, member)| upstream(member).is_some());
-        let user = SlotConsumer::is_here(kind == SlotKind::Physical && leads(seen) && !cascades);
+        let user = SlotConsumer::is_here(kind == SlotKind::Physical && is_upstream(seen) && !cascades);
         // On the leader, the slot of a cascading standby is not used. Advance it to the position
         // that the standby reports.
         let told = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
@@ -119,7 +119,7 @@ pub fn wanted<'a>(
 }
 
 /// Returns slots for all members that stream from this server, or may do so after a failover.
-fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, WantedSlot> {
+fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a, str>, WantedSlot> {
     let me = seen.me.name.as_str();
     let mine = slot_name(me);
     let keeps = !seen.settings.slots.member_ttl.is_zero();
@@ -127,7 +127,7 @@ fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a,
     for (name, member) in view.members.iter().filter(|(name, _)| name.as_str() != me) {
         let from = upstream(member);
         let slot = slot_name(name.as_str());
-        let used = match leads(seen) {
+        let used = match is_upstream(seen) {
             true => {
                 from.is_none_or(|from| from == me || !view.members.keys().any(|other| other.as_str() == from))
             }
@@ -154,7 +154,7 @@ fn of_members<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'a,
 
 /// Returns the slots of removed members for `member_slots_ttl`. The leader decides for all; each
 /// node adds the members that it has seen itself.
-fn kept<'a>(
+fn former_member_slots<'a>(
     seen: &'a Observation,
     memory: &'a Memory,
     view: &'a ClusterView,
@@ -162,13 +162,13 @@ fn kept<'a>(
     let keep = seen.settings.slots.member_ttl;
     let lately = move |at: &dcs::Moment| !keep.is_zero() && seen.now.since(*at) <= keep;
     let own = memory.slots.members_last_seen.iter().filter(move |(_, at)| lately(at)).map(|(slot, _)| slot);
-    let counts = !keep.is_zero() && !leads(seen);
+    let counts = !keep.is_zero() && !is_upstream(seen);
     let told = view.status.retain_slots.iter().filter(move |_| counts);
     own.chain(told).map(String::as_str)
 }
 
 /// Returns the type of a permanent slot on this node, or `None` if it should not exist here.
-fn permanent(seen: &Observation, view: &ClusterView, slot: &PermanentSlot) -> Option<SlotKind> {
+fn permanent_slot_type(seen: &Observation, view: &ClusterView, slot: &PermanentSlot) -> Option<SlotKind> {
     let cluster = match seen.settings.standby_cluster {
         Some(_) => ClusterKind::Standby,
         None => ClusterKind::Primary,
@@ -180,7 +180,7 @@ fn permanent(seen: &Observation, view: &ClusterView, slot: &PermanentSlot) -> Op
         // Logical decoding needs old catalog rows. The primary keeps them only for standbys that
         // report their needs through streaming.
         PermanentSlot::Logical { database, plugin } => {
-            let heard = leads(seen) || streams_to_the_leader(seen, view);
+            let heard = is_upstream(seen) || streams_to_the_leader(seen, view);
             (cluster == ClusterKind::Primary && heard)
                 .then(|| SlotKind::Logical { database: database.clone(), plugin: plugin.clone() })
         }

@@ -19,8 +19,8 @@ use crate::timeline;
 impl KnownStore {
     /// Updates the memory from the present observation. Ignores views older than `wrote`, this
     /// node's last write.
-    pub fn learn(&mut self, seen: &Observation, wrote: Revision) {
-        self.hear(seen, wrote);
+    pub fn update(&mut self, seen: &Observation, wrote: Revision) {
+        self.update_from_store(seen, wrote);
         if let Some(held) = seen.lease.filter(|_| seen.is_primary() && seen.holds_lease()) {
             self.led = Some(held.epoch);
             if self.old.is_none() {
@@ -36,10 +36,10 @@ impl KnownStore {
     /// Updates the memory from the store. The store was restored if it knows a lower timeline than
     /// before, because each timeline is claimed there before a promotion. Revisions do not show a
     /// restore.
-    fn hear(&mut self, seen: &Observation, wrote: Revision) {
+    fn update_from_store(&mut self, seen: &Observation, wrote: Revision) {
         let Some(view) = seen.store.view.as_ref().filter(|view| view.revision >= wrote) else { return };
         let sync = view.sync.as_ref().map(|sync| sync.revision);
-        let told = timeline::told(view, None);
+        let told = timeline::highest_in_view(view, None);
         // The sync record is deleted only when synchronous mode is switched off.
         let waits = primary::mode(seen) != SynchronousMode::Off;
         let rewritten = view.epoch == self.epoch
@@ -55,7 +55,8 @@ impl KnownStore {
             let sync = sync.unwrap_or_default();
             let (claim, epoch) = (view.claim.timeline, view.epoch);
             *self = Self { timeline: told, claim, epoch, sync, led: self.led, old: None };
-        } else if older && self.old.is_none_or(|old| view.epoch < old.epoch || self.is_back(old, view.epoch))
+        } else if older
+            && self.old.is_none_or(|old| view.epoch < old.epoch || self.shows_ended_epoch(old, view.epoch))
         {
             let asked = view.failover.as_ref().map(|failover| failover.revision).unwrap_or_default();
             self.old = Some(OldRecords { epoch: view.epoch, sync, asked });
@@ -63,7 +64,7 @@ impl KnownStore {
     }
 
     /// True if a store that had lost its records now shows an epoch that is known to be over.
-    fn is_back(&self, old: OldRecords, epoch: Option<Epoch>) -> bool {
+    fn shows_ended_epoch(&self, old: OldRecords, epoch: Option<Epoch>) -> bool {
         old.epoch.is_none() && epoch.is_some() && epoch <= self.epoch
     }
 
@@ -75,7 +76,7 @@ impl KnownStore {
 
     /// Returns what the restored store means now. `None` if the store was not restored.
     #[must_use]
-    pub fn restored(&self, possible: &PossibleLeaders) -> Option<RestoredStore> {
+    pub fn rollback_state(&self, possible: &PossibleLeaders) -> Option<RestoredStore> {
         let old = self.old?;
         let led = self.led_last();
         let possible_leaders = if led { possible.names.clone() } else { BTreeSet::new() };
@@ -91,12 +92,12 @@ impl KnownStore {
 /// True if the leader key is from an epoch before the restore.
 #[must_use]
 pub fn by_old_key(seen: &Observation, view: &ClusterView) -> bool {
-    is_old(seen, view, view.leader.as_ref().map(|leader| leader.epoch))
+    is_old_key(seen, view, view.leader.as_ref().map(|leader| leader.epoch))
 }
 
 /// Patroni or a person writes a leader key without an epoch. A key newer than the view did not come
 /// from the backup.
-fn is_old(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
+fn is_old_key(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
     let key = key.filter(|made| made.0 <= view.revision.0);
     let unchanged = |restored: &RestoredStore| restored.earlier && view.epoch == restored.old.epoch;
     key.is_some()
@@ -107,7 +108,7 @@ fn is_old(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> bool {
 /// True if an old record could cause harm: a leader without all acknowledged commits, or two
 /// leaders.
 #[must_use]
-pub fn guarded(seen: &Observation) -> bool {
+pub fn needs_protection(seen: &Observation) -> bool {
     primary::mode(seen) != SynchronousMode::Off || seen.settings.failsafe_mode
 }
 
@@ -119,11 +120,12 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> O
     let since = view.failover.as_ref().is_some_and(|failover| failover.revision > restored.old.asked);
     let named = since && candidate::loss_accepted(view, seen.me.name.as_str());
     let entitled = restored.led_last || named;
-    if is_old(seen, view, key) {
+    if is_old_key(seen, view, key) {
         return Some(Obstacle::OldRecords);
     }
     let next_leader = restored.possible_leaders.first().cloned();
-    (guarded(seen) && !entitled).then(|| next_leader.map_or(Obstacle::OldRecords, Obstacle::PossibleLeader))
+    (needs_protection(seen) && !entitled)
+        .then(|| next_leader.map_or(Obstacle::OldRecords, Obstacle::PossibleLeader))
 }
 
 /// Returns a member that knows a later timeline than the store. The store's data is then outdated,
@@ -134,7 +136,7 @@ pub fn member_with_later_timeline(
     memory: &Memory,
     view: &ClusterView,
 ) -> Option<Obstacle> {
-    let told = timeline::told(view, None).max(memory.store.known.timeline);
+    let told = timeline::highest_in_view(view, None).max(memory.store.known.timeline);
     seen.peers.iter().find_map(|(name, peer)| match &peer.answer {
         PeerReply::Answered(_, answer) => {
             let timeline = answer.known.filter(|known| *known > told)?;
@@ -147,6 +149,11 @@ pub fn member_with_later_timeline(
 /// Like `member_with_later_timeline`, but only in a synchronous or failsafe mode. In other modes it applies only if
 /// `patient` is set, which gives that member time to start its server.
 #[must_use]
-pub fn outdated(seen: &Observation, memory: &Memory, view: &ClusterView, patient: bool) -> Option<Obstacle> {
-    member_with_later_timeline(seen, memory, view).filter(|_| guarded(seen) || patient)
+pub fn outdated_timeline(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    patient: bool,
+) -> Option<Obstacle> {
+    member_with_later_timeline(seen, memory, view).filter(|_| needs_protection(seen) || patient)
 }

@@ -15,13 +15,13 @@ use crate::sync::primary;
 impl PossibleLeaders {
     /// Returns the part that is saved for the next start of the daemon.
     #[must_use]
-    pub fn lasting(&self) -> Self {
+    pub fn persistent(&self) -> Self {
         Self { names: self.names.clone(), ..Self::default() }
     }
 
     /// Updates the list. `old` is true if the store was restored; `known` is the last timeline that
     /// this node knows.
-    pub fn learn(&mut self, seen: &Observation, old: bool, known: Timeline) {
+    pub fn update(&mut self, seen: &Observation, old: bool, known: Timeline) {
         // With synchronous standbys, another member can replace this leader before its lease ends.
         let replaceable =
             primary::mode(seen) != SynchronousMode::Off && !seen.settings.failover.failure_timeout.is_zero();
@@ -39,17 +39,19 @@ impl PossibleLeaders {
             }
         }
         let since = self.restore_seen_at.unwrap_or(seen.now);
-        self.names.retain(|name| !denies(seen, name, since, known));
+        self.names.retain(|name| !knows_no_later_timeline(seen, name, since, known));
     }
 
     /// Reads the members from the sync record, unless this node may have written a newer one.
     fn read(&mut self, seen: &Observation) {
-        let Some(view) = seen.store.view.as_ref().filter(|view| !primary::behind(seen, view)) else { return };
-        if primary::in_doubt(seen, view) {
+        let Some(view) = seen.store.view.as_ref().filter(|view| !primary::is_view_stale(seen, view)) else {
+            return;
+        };
+        if primary::is_write_pending(seen, view) {
             return;
         }
         let record = view.sync.as_ref().filter(|_| primary::mode(seen) != SynchronousMode::Off);
-        let named = || record.iter().flat_map(|record| others(&seen.me.name, &record.value));
+        let named = || record.iter().flat_map(|record| other_members(&seen.me.name, &record.value));
         if named().count() != self.names.len() || !named().all(|name| self.names.contains(name)) {
             self.names = named().filter_map(|name| NodeName::new(name).ok()).collect();
         }
@@ -60,21 +62,22 @@ impl PossibleLeaders {
     pub fn include(&mut self, seen: &Observation, steps: &[Step]) {
         for step in steps {
             if let Step::WriteSync { sync, .. } = step {
-                self.names.extend(others(&seen.me.name, sync).filter_map(|name| NodeName::new(name).ok()));
+                self.names
+                    .extend(other_members(&seen.me.name, sync).filter_map(|name| NodeName::new(name).ok()));
             }
         }
     }
 }
 
 /// Returns the members that a sync record names besides this node.
-fn others<'a>(me: &'a NodeName, record: &'a SyncState) -> impl Iterator<Item = &'a str> {
+fn other_members<'a>(me: &'a NodeName, record: &'a SyncState) -> impl Iterator<Item = &'a str> {
     let named = record.standbys.iter().chain(&record.leader);
     named.map(String::as_str).filter(|name| *name != me.as_str())
 }
 
 /// True if a member has reported since then that it knows no later timeline. A member that knows an
 /// older one has lost its memory, so its report does not count.
-fn denies(seen: &Observation, name: &NodeName, since: Moment, known: Timeline) -> bool {
+fn knows_no_later_timeline(seen: &Observation, name: &NodeName, since: Moment, known: Timeline) -> bool {
     match seen.peers.get(name).map(|peer| &peer.answer) {
         Some(PeerReply::Answered(at, answer)) if *at >= since => answer
             .known

@@ -16,7 +16,7 @@ use crate::tags::is_true;
 /// Returns the sync record if it restricts who may lead: a synchronous mode is on and a leader has
 /// written it. An old record from a store restore does not restrict the node that led last.
 #[must_use]
-pub fn record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState> {
+pub fn sync_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState> {
     let record = view.sync.as_ref().map(|sync| &sync.value);
     let led_last = seen.store.restored.as_ref().is_some_and(|restored| restored.led_last);
     let counts = primary::mode(seen) != SynchronousMode::Off && !led_last;
@@ -25,19 +25,20 @@ pub fn record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncS
 
 /// True if the record names this member as leader or standby.
 #[must_use]
-pub fn names(record: &SyncState, name: &str) -> bool {
-    leads(record, name) || record.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name))
+pub fn is_in_record(record: &SyncState, name: &str) -> bool {
+    is_leader_in_record(record, name)
+        || record.standbys.iter().any(|standby| standby.eq_ignore_ascii_case(name))
 }
 
 /// Returns true if the sync record names this member as the leader.
-pub fn leads(record: &SyncState, name: &str) -> bool {
+pub fn is_leader_in_record(record: &SyncState, name: &str) -> bool {
     record.leader.as_deref().is_some_and(|leader| leader.eq_ignore_ascii_case(name))
 }
 
 /// True if the record allows only this member to lead.
 #[must_use]
-pub fn alone(record: &SyncState, name: &str) -> bool {
-    leads(record, name) && record.standbys.is_empty() && record.quorum == 0
+pub fn is_only_candidate(record: &SyncState, name: &str) -> bool {
+    is_leader_in_record(record, name) && record.standbys.is_empty() && record.quorum == 0
 }
 
 /// True if the operator asked for a manual failover to this member and so accepts data loss (P092,
@@ -50,9 +51,9 @@ pub fn loss_accepted(view: &ClusterView, name: &str) -> bool {
 
 /// Returns an obstacle if the sync record does not allow this member to lead.
 #[must_use]
-pub fn membership(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
-    let record = record(seen, view)?;
-    let may = names(record, name.as_str()) || loss_accepted(view, name.as_str());
+pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
+    let record = sync_record(seen, view)?;
+    let may = is_in_record(record, name.as_str()) || loss_accepted(view, name.as_str());
     (!may).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
 }
 
@@ -61,9 +62,11 @@ pub fn membership(seen: &Observation, view: &ClusterView, name: &NodeName) -> Op
 /// (F141).
 #[must_use]
 pub fn must_compare_with(seen: &Observation, view: &ClusterView, name: &NodeName) -> bool {
-    match record(seen, view) {
-        Some(record) if record.quorum == 0 => names(record, name.as_str()) && !leads(record, name.as_str()),
-        Some(record) => names(record, name.as_str()),
+    match sync_record(seen, view) {
+        Some(record) if record.quorum == 0 => {
+            is_in_record(record, name.as_str()) && !is_leader_in_record(record, name.as_str())
+        }
+        Some(record) => is_in_record(record, name.as_str()),
         None => true,
     }
 }
@@ -71,23 +74,23 @@ pub fn must_compare_with(seen: &Observation, view: &ClusterView, name: &NodeName
 /// Returns an obstacle if too few members of the sync record confirmed that they have no newer WAL
 /// than this node.
 #[must_use]
-pub fn votes(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
-    let quorum = needed(seen, view);
+pub fn quorum_obstacle(seen: &Observation, view: &ClusterView) -> Option<Obstacle> {
+    let quorum = votes_needed(seen, view);
     let votes = u32::try_from(voters(seen, view).count()).unwrap_or(u32::MAX);
     (votes < quorum).then_some(Obstacle::TooFewVotes { votes, quorum })
 }
 
 /// Number of other members that must confirm this before the node may lead.
-pub fn needed(seen: &Observation, view: &ClusterView) -> u32 {
+pub fn votes_needed(seen: &Observation, view: &ClusterView) -> u32 {
     let me = seen.me.name.as_str();
-    let exempt = |record: &&SyncState| leads(record, me) || loss_accepted(view, me);
+    let exempt = |record: &&SyncState| is_leader_in_record(record, me) || loss_accepted(view, me);
     let running = seen.postgres.running.is_some();
-    record(seen, view).filter(|record| running && !exempt(record)).map_or(0, |record| record.quorum)
+    sync_record(seen, view).filter(|record| running && !exempt(record)).map_or(0, |record| record.quorum)
 }
 
 /// Returns the members of the sync record that have no newer WAL than this node.
 pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator<Item = &'a NodeName> {
-    let (record, running) = (record(seen, view), seen.postgres.running.as_ref());
+    let (record, running) = (sync_record(seen, view), seen.postgres.running.as_ref());
     let gives = move |name: &&NodeName| {
         let (Some(own), Some(answer)) = (running, answer(seen, name)) else { return false };
         let (Some(at), Some(on)) = (answer.position, answer.timeline) else { return false };
@@ -97,7 +100,7 @@ pub fn voters<'a>(seen: &'a Observation, view: &'a ClusterView) -> impl Iterator
         nothing_more && !is_true(answer.tags.get("nosync"))
     };
     let others = view.members.keys().filter(|name| **name != seen.me.name);
-    others.filter(move |name| record.is_some_and(|record| names(record, name.as_str()))).filter(gives)
+    others.filter(move |name| record.is_some_and(|record| is_in_record(record, name.as_str()))).filter(gives)
 }
 
 /// Returns the last answer of this member.
@@ -123,19 +126,19 @@ impl ReplacedSyncRecord {
     /// True if the old record may still have to be restored, because no other record was written
     /// since.
     #[must_use]
-    pub fn may_return(&self, seen: &Observation) -> bool {
-        let Some(view) = seen.store.view.as_ref().filter(|view| !primary::behind(seen, view)) else {
+    pub fn may_need_restore(&self, seen: &Observation) -> bool {
+        let Some(view) = seen.store.view.as_ref().filter(|view| !primary::is_view_stale(seen, view)) else {
             return true;
         };
         let me = seen.me.name.as_str();
-        view.sync.as_ref().is_some_and(|sync| sync.value == self.record || alone(&sync.value, me))
+        view.sync.as_ref().is_some_and(|sync| sync.value == self.record || is_only_candidate(&sync.value, me))
     }
 }
 
 /// Restores the sync record that this node replaced. Its server was never promoted and acknowledged
 /// no commits, so the members of the old record may still lead.
 #[must_use]
-pub fn put_back(seen: &Observation, memory: &Memory) -> Option<Step> {
+pub fn restore_record(seen: &Observation, memory: &Memory) -> Option<Step> {
     let (before, view) = (memory.sync.replaced_record.as_ref()?, seen.view());
     // Before its first write, a promoted Postgres removes `standby.signal` and records the new
     // timeline.
@@ -143,10 +146,10 @@ pub fn put_back(seen: &Observation, memory: &Memory) -> Option<Step> {
         control.minimum_recovery.map_or(control.timeline, |(at, _)| at.max(control.timeline))
     };
     let unpromoted = matches!(&seen.storage.data, DataDirState::Present(control) if control.standby_signal && reached(control) <= before.timeline);
-    if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::behind(seen, &view) {
+    if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::is_view_stale(seen, &view) {
         return None;
     }
-    let alone = primary::mine(seen, &view)?;
+    let alone = primary::own_record(seen, &view)?;
     let differs = alone.value != before.record;
     differs.then(|| Step::WriteSync { sync: before.record.clone(), guard: Some(alone.revision) })
 }

@@ -22,7 +22,7 @@ use crate::sync::{primary, standby_names};
 use crate::task::Task;
 
 /// Pause after a failed attempt to open the server for clients.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Decision about a closed server, which accepts no clients.
 #[derive(Debug)]
@@ -36,9 +36,9 @@ pub enum GateVerdict {
 /// True if a restart after a crash must keep clients out: the mode is strict, and another member
 /// may lead without the latest commits.
 #[must_use]
-pub fn closes(seen: &Observation) -> bool {
+pub fn must_close(seen: &Observation) -> bool {
     let view = seen.view();
-    strict(seen) && (unknown(seen, &view) || voters(seen, &view).is_some())
+    is_strict(seen) && (is_record_uncertain(seen, &view) || record_with_standbys(seen, &view).is_some())
 }
 
 /// True if a requested restart must leave the server closed, because it may not be opened yet.
@@ -46,11 +46,14 @@ pub fn closes(seen: &Observation) -> bool {
 pub fn stays_closed(seen: &Observation, memory: &Memory) -> bool {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else { return false };
     match &seen.postgres.running {
-        None => closes(seen),
+        None => must_close(seen),
         Some(running) => {
             let mut memory = memory.clone();
             memory.sync.opening_failed_at = None;
-            matches!(judge(seen, &mut memory, &seen.view(), epoch, running), Some(GateVerdict::Hold(_)))
+            matches!(
+                check_opening(seen, &mut memory, &seen.view(), epoch, running),
+                Some(GateVerdict::Hold(_))
+            )
         }
     }
 }
@@ -64,7 +67,7 @@ pub fn open(seen: &Observation, memory: Memory) -> Decision {
 
 /// Decides if a closed server can be opened. `None` if it is open. Stores the end of the WAL at the
 /// first check.
-pub fn judge(
+pub fn check_opening(
     seen: &Observation,
     memory: &mut Memory,
     view: &ClusterView,
@@ -78,45 +81,50 @@ pub fn judge(
     let known = memory.sync.closed_server.filter(|known| known.epoch == epoch);
     let until = known.unwrap_or(ClosedServer { epoch, until: running.position }).until;
     memory.sync.closed_server = Some(ClosedServer { epoch, until });
-    let verdict = match voters(seen, view).filter(|_| strict(seen)) {
-        _ if strict(seen) && unknown(seen, view) => {
+    let verdict = match record_with_standbys(seen, view).filter(|_| is_strict(seen)) {
+        _ if is_strict(seen) && is_record_uncertain(seen, view) => {
             let standbys = String::from("the synchronous standbys");
             GateVerdict::Hold(Reason::NotAdmitted { standbys, lacks: Some(0) })
         }
         None => GateVerdict::Admit,
-        Some(record) => match lacking(seen, running, record, until) {
+        Some(record) => match reason_to_stay_closed(seen, running, record, until) {
             Some(because) => GateVerdict::Hold(because),
             None => GateVerdict::Admit,
         },
     };
     Some(match verdict {
         // The last attempt failed, and the server was closed again.
-        GateVerdict::Admit if memory.sync.opening_failed_at.is_some_and(|at| seen.now < at + AGAIN) => {
+        GateVerdict::Admit if memory.sync.opening_failed_at.is_some_and(|at| seen.now < at + RETRY_DELAY) => {
             GateVerdict::Hold(Reason::Admitting { failed: true })
         }
         other => other,
     })
 }
 
-fn strict(seen: &Observation) -> bool {
+fn is_strict(seen: &Observation) -> bool {
     primary::mode(seen) != SynchronousMode::Off && seen.settings.synchronous.strict
 }
 
 /// True if the sync record is uncertain, because a write is pending or the view is old.
-fn unknown(seen: &Observation, view: &ClusterView) -> bool {
-    primary::in_doubt(seen, view) || primary::behind(seen, view)
+fn is_record_uncertain(seen: &Observation, view: &ClusterView) -> bool {
+    primary::is_write_pending(seen, view) || primary::is_view_stale(seen, view)
 }
 
 /// Returns this leader's sync record if it allows another member to lead.
-fn voters<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState> {
-    let record = primary::mine(seen, view).map(|record| &record.value);
+fn record_with_standbys<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a SyncState> {
+    let record = primary::own_record(seen, view).map(|record| &record.value);
     record.filter(|record| !record.standbys.is_empty())
 }
 
 /// Returns the reason if too few standbys have the WAL up to `until`. All but `quorum` members of
 /// the sync record must have it, so that each candidate finds it (see `resolver.rs`). In addition,
 /// as many standbys as a commit needs must have it.
-fn lacking(seen: &Observation, running: &RunningPostgres, record: &SyncState, until: Lsn) -> Option<Reason> {
+fn reason_to_stay_closed(
+    seen: &Observation,
+    running: &RunningPostgres,
+    record: &SyncState,
+    until: Lsn,
+) -> Option<Reason> {
     let quorum = usize::try_from(record.quorum).unwrap_or(usize::MAX);
     let all = record.standbys.len().saturating_sub(quorum).max(1);
     let listed = match standby_names::read(&running.standby_names) {
@@ -124,11 +132,11 @@ fn lacking(seen: &Observation, running: &RunningPostgres, record: &SyncState, un
         _ => None,
     };
     let wanted = core::iter::once((record.standbys.clone(), all)).chain(listed);
-    wanted.filter_map(|(names, count)| short(seen, running, &names, count, until)).next()
+    wanted.filter_map(|(names, count)| too_few_standbys(seen, running, &names, count, until)).next()
 }
 
 /// Returns the reason if fewer than `count` of `names` have the WAL up to `until`.
-fn short(
+fn too_few_standbys(
     seen: &Observation,
     running: &RunningPostgres,
     names: &BTreeSet<String>,
@@ -136,7 +144,7 @@ fn short(
     until: Lsn,
 ) -> Option<Reason> {
     let mut flushed: Vec<Lsn> =
-        names.iter().filter_map(|name| primary::flushed(seen, running, name)).collect();
+        names.iter().filter_map(|name| primary::flush_position(seen, running, name)).collect();
     flushed.sort_by(|one, other| other.cmp(one));
     let last = flushed.get(count.saturating_sub(1)).copied();
     if last.is_some_and(|last| last >= until) {

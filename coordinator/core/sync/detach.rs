@@ -10,9 +10,9 @@ use crate::step::Step;
 
 /// Stops streaming if the request's epoch is newer than all epochs from the store. The old leader
 /// then gets no acknowledgement from this standby, even if its clock is wrong.
-pub fn obey(seen: &Observation, memory: &Memory) -> Option<Decision> {
+pub fn handle_request(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let request = seen.requests.detach.as_ref()?;
-    let stands = request.stands(seen.view().epoch(), seen.now, seen.settings.ttl);
+    let stands = request.is_pending(seen.view().epoch(), seen.now, seen.settings.ttl);
     if !stands || seen.settings.pause || seen.holds_lease() || seen.standby().is_none() {
         return None;
     }

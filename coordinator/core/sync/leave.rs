@@ -15,7 +15,7 @@ use crate::tags::is_true;
 pub fn before_stopping(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let view = seen.store.view.as_ref().filter(|_| seen.store.reachable && !seen.holds_lease())?;
     let me = seen.me.name.as_str();
-    let record = candidate::record(seen, view)?;
+    let record = candidate::sync_record(seen, view)?;
     let named = record.standbys.iter().any(|name| name.eq_ignore_ascii_case(me));
     if !named || seen.me.tags.nosync || seen.postgres.running.is_none() {
         return None;

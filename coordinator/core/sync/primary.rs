@@ -21,17 +21,17 @@ use crate::tags::{forbids_leading, is_true, slot_name};
 
 /// Time until all Postgres processes use a new list (as in Patroni): each reads it between two
 /// tasks. The checkpointer can be busy for longer, so it must also be seen idle.
-pub const SETTLE: Duration = Duration::from_secs(2);
+pub const RELOAD_TIME: Duration = Duration::from_secs(2);
 /// Pause before a list is set again if Postgres does not use it yet.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Pause between checks while the leader waits for a standby to be confirmed.
-const LOOK: Duration = Duration::from_millis(200);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between checks that the synchronous standbys are still connected, because commits wait for
 /// a lost one.
-const WATCH: Duration = Duration::from_millis(400);
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// How long an unknown server that uses a member's name is watched before it counts as foreign.
 /// Postgres does not report its WAL senders and slots at the same moment.
-const STRANGER: Duration = Duration::from_millis(300);
+const FOREIGN_WALSENDER_DELAY: Duration = Duration::from_millis(300);
 
 /// The steps to do now, and when to check again.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ pub fn mode(seen: &Observation) -> SynchronousMode {
 }
 
 /// Returns the next step of a leader whose Postgres takes writes.
-pub fn keep(
+pub fn next_steps(
     seen: &Observation,
     memory: &mut Memory,
     view: &ClusterView,
@@ -63,7 +63,7 @@ pub fn keep(
 ) -> SyncSteps {
     let mut upkeep = advance(seen, memory, view, epoch, running);
     if mode(seen) != SynchronousMode::Off {
-        let watch = seen.now + WATCH;
+        let watch = seen.now + CONNECTION_CHECK_INTERVAL;
         upkeep.wake = Some(upkeep.wake.map_or(watch, |wake| wake.min(watch)));
     }
     upkeep
@@ -77,7 +77,7 @@ fn advance(
     running: &RunningPostgres,
 ) -> SyncSteps {
     let mut upkeep = SyncSteps::default();
-    if behind(seen, view) {
+    if is_view_stale(seen, view) {
         // Wait until the view shows this node's own last write.
         return upkeep;
     }
@@ -86,17 +86,17 @@ fn advance(
         upkeep.steps.extend(view.sync.as_ref().map(|sync| Step::DeleteSync { guard: sync.revision }));
         return upkeep;
     }
-    let in_force = notice(seen, memory, epoch, running);
-    if let Some(evict) = evict(seen, memory, view, running) {
+    let in_force = track_active_names(seen, memory, epoch, running);
+    if let Some(evict) = terminate_foreign_walsenders(seen, memory, view, running) {
         upkeep.steps.push(evict);
-        upkeep.wake = Some(seen.now + LOOK);
+        upkeep.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
-    let Some(record) = mine(seen, view) else {
+    let Some(record) = own_record(seen, view) else {
         let guard = view.sync.as_ref().map(|sync| sync.revision);
-        upkeep.steps.push(alone(seen, guard, Some(running.timeline)));
+        upkeep.steps.push(record_without_standbys(seen, guard, Some(running.timeline)));
         return upkeep;
     };
-    if in_doubt(seen, view) {
+    if is_write_pending(seen, view) {
         // A write with an unknown result could still arrive. A new write changes the revision, so
         // the old write then fails.
         upkeep.steps.push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
@@ -115,7 +115,7 @@ fn advance(
     }
     upkeep.blocked = situation.strict && situation.wanted.is_empty();
     let any = situation.any;
-    let wanted = match resolver::next(&situation) {
+    let wanted = match resolver::next_change(&situation) {
         Some(SyncChange::Record(voters)) => {
             let sync = SyncState {
                 leader: Some(seen.me.name.to_string()),
@@ -133,42 +133,42 @@ fn advance(
         None => in_force.text.clone(),
     };
     if wanted != in_force.text || unread {
-        set(seen, memory, &mut upkeep, wanted);
+        set_standby_names(seen, memory, &mut upkeep, wanted);
     } else if !situation.settled {
-        upkeep.wake = Some((in_force.since + SETTLE).max(seen.now + LOOK));
+        upkeep.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
     } else if situation.wanted.iter().any(|name| !situation.confirmed.contains(name)) {
-        upkeep.wake = Some(seen.now + LOOK);
+        upkeep.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
     upkeep
 }
 
 /// Sets the list, unless the same list was set a moment ago.
-fn set(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncSteps, wanted: String) {
+fn set_standby_names(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncSteps, wanted: String) {
     let Some(noted) = &mut memory.sync.active_names else { return };
-    let lately = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + AGAIN);
+    let lately = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
     if let Some((_, at)) = lately {
-        upkeep.wake = Some(*at + AGAIN);
+        upkeep.wake = Some(*at + RETRY_DELAY);
         return;
     }
     noted.asked = Some((wanted.clone(), seen.now));
-    upkeep.steps.push(Step::SetNames(wanted));
+    upkeep.steps.push(Step::SetStandbyNames(wanted));
 }
 
 /// True if the view is older than the last sync record that this node wrote, or than a revision
 /// known to exist.
-pub fn behind(seen: &Observation, view: &ClusterView) -> bool {
+pub fn is_view_stale(seen: &Observation, view: &ClusterView) -> bool {
     seen.sync.written.max(seen.sync.refused).is_some_and(|told| view.revision < told)
 }
 
 /// True if a write of the sync record with an unknown result may still arrive. If the record has
 /// changed since, the write has arrived or can no longer succeed.
-pub fn in_doubt(seen: &Observation, view: &ClusterView) -> bool {
+pub fn is_write_pending(seen: &Observation, view: &ClusterView) -> bool {
     let there = view.sync.as_ref().map(|sync| sync.revision).unwrap_or_default();
-    seen.sync.doubtful && there == seen.sync.replaces
+    seen.sync.uncertain && there == seen.sync.replaces
 }
 
 /// Returns the sync record if it names this node as leader.
-pub fn mine<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Versioned<SyncState>> {
+pub fn own_record<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Versioned<SyncState>> {
     let me = seen.me.name.as_str();
     view.sync
         .as_ref()
@@ -177,13 +177,18 @@ pub fn mine<'a>(seen: &Observation, view: &'a ClusterView) -> Option<&'a Version
 
 /// Returns a step that allows only this node to lead, because it will have commits that no other
 /// member has. `whole` is the first timeline since which no acknowledged commit was lost.
-pub fn alone(seen: &Observation, guard: Option<Revision>, whole: Option<Timeline>) -> Step {
+pub fn record_without_standbys(seen: &Observation, guard: Option<Revision>, whole: Option<Timeline>) -> Step {
     let leader = Some(seen.me.name.to_string());
     Step::WriteSync { sync: SyncState { leader, quorum: 0, standbys: BTreeSet::new(), whole }, guard }
 }
 
 /// Tracks the list that Postgres uses.
-fn notice(seen: &Observation, memory: &mut Memory, epoch: Epoch, running: &RunningPostgres) -> ActiveNames {
+fn track_active_names(
+    seen: &Observation,
+    memory: &mut Memory,
+    epoch: Epoch,
+    running: &RunningPostgres,
+) -> ActiveNames {
     let known = memory.sync.active_names.take().filter(|known| known.epoch == epoch);
     let asked = known.as_ref().and_then(|known| known.asked.clone());
     let mut now = known.filter(|known| known.text == running.standby_names).unwrap_or_else(|| ActiveNames {
@@ -193,7 +198,7 @@ fn notice(seen: &Observation, memory: &mut Memory, epoch: Epoch, running: &Runni
         barrier: None,
         asked,
     });
-    if now.barrier.is_none() && running.quiet && running.at >= now.since + SETTLE {
+    if now.barrier.is_none() && running.quiet && running.at >= now.since + RELOAD_TIME {
         now.barrier = Some(running.position);
     }
     memory.sync.active_names = Some(now.clone());
@@ -208,12 +213,12 @@ fn situation(
     record: &Versioned<SyncState>,
 ) -> SyncSituation<String> {
     let any = mode(seen) == SynchronousMode::Quorum;
-    let wait = awaited(view, &in_force.text);
+    let wait = awaited_standbys(view, &in_force.text);
     let present = match &wait {
         RequiredAcks::For { names, .. } => names.clone(),
         _ => BTreeSet::new(),
     };
-    let (able, barred) = able(seen, view, running, &present);
+    let (able, barred) = usable_standbys(seen, view, running, &present);
     let confirmed = match in_force.barrier {
         Some(barrier) => {
             able.iter().filter(|able| able.flushed >= barrier).map(|able| able.name.clone()).collect()
@@ -239,17 +244,17 @@ fn situation(
 }
 
 /// Returns the standbys that commits wait for under this `synchronous_standby_names`.
-fn awaited(view: &ClusterView, text: &str) -> RequiredAcks<String> {
+fn awaited_standbys(view: &ClusterView, text: &str) -> RequiredAcks<String> {
     match standby_names::read(text) {
         RequiredAcks::For { names, count } => {
-            RequiredAcks::of(names.iter().map(|name| spelled(view, name)).collect(), count)
+            RequiredAcks::of(names.iter().map(|name| member_spelling(view, name)).collect(), count)
         }
         other => other,
     }
 }
 
 fn voters(view: &ClusterView, record: &SyncState) -> SyncVoters<String> {
-    let names = record.standbys.iter().map(|name| spelled(view, name)).collect();
+    let names = record.standbys.iter().map(|name| member_spelling(view, name)).collect();
     SyncVoters { quorum: usize::try_from(record.quorum).unwrap_or(usize::MAX), names }
 }
 
@@ -257,15 +262,15 @@ fn voters(view: &ClusterView, record: &SyncState) -> SyncVoters<String> {
 /// has changed `synchronous_standby_names` then (F132).
 pub fn is_uncovered(seen: &Observation) -> bool {
     let (view, running) = (seen.view(), seen.postgres.running.as_ref().filter(|_| seen.is_primary()));
-    let both = mine(seen, &view).zip(running);
+    let both = own_record(seen, &view).zip(running);
     both.is_some_and(|(record, running)| {
-        !voters(&view, &record.value).covers(&awaited(&view, &running.standby_names))
+        !voters(&view, &record.value).covers(&awaited_standbys(&view, &running.standby_names))
     })
 }
 
 /// Returns the name as its member spells it. Patroni and Postgres compare names without regard to
 /// case.
-fn spelled(view: &ClusterView, name: &str) -> String {
+fn member_spelling(view: &ClusterView, name: &str) -> String {
     let member = view.members.keys().find(|member| member.as_str().eq_ignore_ascii_case(name));
     member.map_or_else(|| name.to_string(), ToString::to_string)
 }
@@ -289,7 +294,7 @@ impl EligibleStandby {
 /// Returns the standbys that can acknowledge commits, the preferred first, and the connected
 /// standbys that must not (as in Patroni). Order: `nofailover`, `sync_priority`, already chosen,
 /// position, name.
-fn able(
+fn usable_standbys(
     seen: &Observation,
     view: &ClusterView,
     running: &RunningPostgres,
@@ -303,8 +308,8 @@ fn able(
         let senders = || running.senders.iter().filter(|sender| sender.is_for(&name));
         // A foreign server that uses a member's name will be disconnected. Meanwhile the member
         // itself keeps its place.
-        let strange = senders().any(|sender| !genuine(seen, &name, sender))
-            && !senders().any(|sender| genuine(seen, &name, sender));
+        let strange = senders().any(|sender| !is_members_walsender(seen, &name, sender))
+            && !senders().any(|sender| is_members_walsender(seen, &name, sender));
         if alike > 1 || priority <= 0 || strange {
             barred.insert(name);
             continue;
@@ -312,7 +317,8 @@ fn able(
         let behind_another = member.tags.get("replicatefrom").and_then(Value::as_str).is_some_and(|from| {
             from != seen.me.name.as_str() && running.senders.iter().any(|sender| sender.is_for(from))
         });
-        let mut streaming = senders().filter(|sender| sender.streaming && genuine(seen, &name, sender));
+        let mut streaming =
+            senders().filter(|sender| sender.streaming && is_members_walsender(seen, &name, sender));
         let (Some(sender), None) = (streaming.next(), streaming.next()) else { continue };
         let Some(flushed) = sender.flushed.filter(|_| member.state == "running" && !behind_another) else {
             continue;
@@ -357,15 +363,17 @@ fn priority(tags: &BTreeMap<String, Value>) -> i64 {
 
 /// True if a WAL sender with a member's name really serves that member (F133): it uses the member's
 /// slot. Without slots, only the name can be checked.
-fn genuine(seen: &Observation, name: &str, sender: &WalSender) -> bool {
+fn is_members_walsender(seen: &Observation, name: &str, sender: &WalSender) -> bool {
     !seen.settings.slots.enabled || sender.slot.as_deref() == Some(&*slot_name(name))
 }
 
 /// Returns the position up to which a streaming member has flushed WAL. `None` if it may be another
 /// server with that name.
-pub fn flushed(seen: &Observation, running: &RunningPostgres, name: &str) -> Option<Lsn> {
-    let mut senders =
-        running.senders.iter().filter(|sender| sender.is_for(name) && genuine(seen, name, sender));
+pub fn flush_position(seen: &Observation, running: &RunningPostgres, name: &str) -> Option<Lsn> {
+    let mut senders = running
+        .senders
+        .iter()
+        .filter(|sender| sender.is_for(name) && is_members_walsender(seen, name, sender));
     let (Some(sender), None) = (senders.next(), senders.next()) else { return None };
     sender.flushed.filter(|_| sender.streaming)
 }
@@ -373,7 +381,7 @@ pub fn flushed(seen: &Observation, running: &RunningPostgres, name: &str) -> Opt
 /// Ends WAL senders for servers outside the cluster that use a member's name, because Postgres
 /// would count their acknowledgements. Works without the store. Waits a moment unless the real
 /// member is connected too.
-pub fn evict(
+pub fn terminate_foreign_walsenders(
     seen: &Observation,
     memory: &mut Memory,
     view: &ClusterView,
@@ -387,7 +395,7 @@ pub fn evict(
         .flat_map(|name| {
             let of_name = running.senders.iter().filter(move |sender| sender.is_for(name.as_str()));
             let (own, strange): (Vec<&WalSender>, Vec<&WalSender>) =
-                of_name.partition(|sender| genuine(seen, name.as_str(), sender));
+                of_name.partition(|sender| is_members_walsender(seen, name.as_str(), sender));
             let beside = own.iter().any(|sender| sender.streaming);
             strange.into_iter().map(move |sender| (sender.pid, beside))
         })
@@ -397,7 +405,7 @@ pub fn evict(
         memory.sync.foreign_walsenders.entry(*pid).or_insert(seen.now);
     }
     let certain = |pid: &i32, since: &Moment| {
-        found.get(pid).is_some_and(|beside| *beside) || seen.now.since(*since) >= STRANGER
+        found.get(pid).is_some_and(|beside| *beside) || seen.now.since(*since) >= FOREIGN_WALSENDER_DELAY
     };
     let ended: Vec<i32> = memory
         .sync
@@ -406,5 +414,5 @@ pub fn evict(
         .filter(|(pid, since)| certain(pid, since))
         .map(|(pid, _)| *pid)
         .collect();
-    (!ended.is_empty()).then_some(Step::Evict(ended))
+    (!ended.is_empty()).then_some(Step::TerminateWalSenders(ended))
 }

@@ -64,7 +64,7 @@ impl<N: Ord + Clone> RequiredAcks<N> {
 
     /// Minimum number of `voters` that have each commit acknowledged under this list.
     #[must_use]
-    pub fn holders(&self, voters: &BTreeSet<N>) -> usize {
+    pub fn min_copies(&self, voters: &BTreeSet<N>) -> usize {
         match self {
             Self::NoStandby | Self::Foreign => 0,
             Self::For { names, count } => count.saturating_sub(names.difference(voters).count()),
@@ -100,11 +100,11 @@ impl<N: Ord + Clone> SyncVoters<N> {
     /// True if each member that may lead by this record has every commit acknowledged under `wait`.
     #[must_use]
     pub fn covers(&self, wait: &RequiredAcks<N>) -> bool {
-        self.names.is_empty() || self.quorum + wait.holders(&self.names) >= self.names.len()
+        self.names.is_empty() || self.quorum + wait.min_copies(&self.names) >= self.names.len()
     }
 
     /// Minimum number of `among` that have every commit ever covered by this record.
-    fn certain(&self, among: &BTreeSet<N>) -> usize {
+    fn guaranteed_copies(&self, among: &BTreeSet<N>) -> usize {
         let left = self.names.difference(among).count();
         self.names.len().saturating_sub(self.quorum).saturating_sub(left)
     }
@@ -145,7 +145,7 @@ pub enum SyncChange<N: Ord> {
 
 /// Returns the next change, if one is needed now.
 #[must_use]
-pub fn next<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncChange<N>> {
+pub fn next_change<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncChange<N>> {
     let target = target(now);
     if !now.voters.covers(&now.wait) {
         // Another process has changed the list (F132). From now on only the leader certainly has
@@ -183,7 +183,7 @@ fn widened<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> 
         return None;
     }
     let names: BTreeSet<N> = now.voters.names.union(&now.wanted).cloned().collect();
-    let holders = certain(now, &names).min(target.holders(&names));
+    let holders = guaranteed_copies(now, &names).min(target.min_copies(&names));
     let voters = SyncVoters { quorum: names.len().saturating_sub(holders), names };
     (holders > 0 && voters != now.voters).then_some(voters)
 }
@@ -193,17 +193,17 @@ fn widened<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> 
 fn narrowed<N: Ord + Clone>(now: &SyncSituation<N>, target: &RequiredAcks<N>) -> SyncVoters<N> {
     let stay = target.names();
     let names: BTreeSet<N> = now.voters.names.intersection(&stay).cloned().collect();
-    let quorum = now.voters.quorum.max(names.len().saturating_sub(target.holders(&names)));
+    let quorum = now.voters.quorum.max(names.len().saturating_sub(target.min_copies(&names)));
     if quorum < names.len() { SyncVoters { quorum, names } } else { SyncVoters::empty() }
 }
 
 /// Minimum number of `names` that have every acknowledged commit, including future ones.
-fn certain<N: Ord + Clone>(now: &SyncSituation<N>, names: &BTreeSet<N>) -> usize {
-    let old = now.voters.certain(names);
+fn guaranteed_copies<N: Ord + Clone>(now: &SyncSituation<N>, names: &BTreeSet<N>) -> usize {
+    let old = now.voters.guaranteed_copies(names);
     if !now.settled {
         return old;
     }
-    now.wait.holders(names).min(old.max(now.confirmed.intersection(names).count()))
+    now.wait.min_copies(names).min(old.max(now.confirmed.intersection(names).count()))
 }
 
 /// The list has its final value. Extends the record to the members that certainly have all commits.
@@ -212,7 +212,7 @@ fn grow<N: Ord + Clone>(now: &SyncSituation<N>) -> Option<SyncVoters<N>> {
         return None;
     }
     let voters = if now.any {
-        let holders = certain(now, &now.wanted);
+        let holders = guaranteed_copies(now, &now.wanted);
         SyncVoters { quorum: now.wanted.len().saturating_sub(holders), names: now.wanted.clone() }
     } else {
         let trusted = if now.voters.quorum == 0 { now.voters.names.clone() } else { BTreeSet::new() };

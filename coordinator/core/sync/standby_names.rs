@@ -73,7 +73,7 @@ pub fn read(text: &str) -> RequiredAcks<String> {
 }
 
 fn parse(text: &str) -> Option<RequiredAcks<String>> {
-    let mut words = words(text)?.into_iter().peekable();
+    let mut words = tokens(text)?.into_iter().peekable();
     let mut any = false;
     let mut count = None;
     if let Some(NamesToken::Bare(first)) = words.peek() {
@@ -124,7 +124,7 @@ enum NamesToken {
     Close,
 }
 
-fn words(text: &str) -> Option<Vec<NamesToken>> {
+fn tokens(text: &str) -> Option<Vec<NamesToken>> {
     let mut words = Vec::new();
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {

@@ -6,7 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters, next};
+use super::resolver::{RequiredAcks, SyncChange, SyncSituation, SyncVoters, next_change};
 
 type NameSet = BTreeSet<u8>;
 
@@ -74,17 +74,17 @@ fn wait(list: CompactList) -> RequiredAcks<u8> {
     if list.2 { RequiredAcks::Forever } else { RequiredAcks::of(names(list.0), usize::from(list.1)) }
 }
 
-fn situation(seen: VisibleState, wish: &ModelTarget) -> SyncSituation<u8> {
+fn situation(seen: VisibleState, action: &ModelTarget) -> SyncSituation<u8> {
     SyncSituation {
         voters: SyncVoters { quorum: usize::from(seen.1), names: names(seen.0) },
         wait: wait(seen.2),
         settled: seen.3,
         confirmed: names(seen.4),
-        wanted: names(wish.wanted),
-        count: wish.count,
+        wanted: names(action.wanted),
+        count: action.count,
         barred: NameSet::new(),
-        any: wish.any,
-        strict: wish.strict,
+        any: action.any,
+        strict: action.strict,
     }
 }
 
@@ -175,7 +175,7 @@ fn explore(standbys: u8, counts: &[usize], rule: ResolverFn) -> Result<BTreeSet<
     while let Some(state) = open.pop() {
         let changes = known.entry(state.seen()).or_insert_with(|| {
             let mut changes: Vec<_> =
-                wishes.iter().filter_map(|wish| rule(&situation(state.seen(), wish))).collect();
+                wishes.iter().filter_map(|action| rule(&situation(state.seen(), action))).collect();
             changes.dedup();
             changes
         });
@@ -204,11 +204,11 @@ fn explore(standbys: u8, counts: &[usize], rule: ResolverFn) -> Result<BTreeSet<
 
 /// Checks that the target is reached in a few changes once all standbys are confirmed and all
 /// processes use the same list.
-fn converges(seen: VisibleState, wish: &ModelTarget) -> Result<usize, String> {
-    let mut now = situation(seen, wish);
+fn converges(seen: VisibleState, action: &ModelTarget) -> Result<usize, String> {
+    let mut now = situation(seen, action);
     let mut changes = 0;
     while changes < 12 {
-        match next(&now) {
+        match next_change(&now) {
             Some(SyncChange::Record(voters)) => (now.voters, changes) = (voters, changes + 1),
             Some(SyncChange::Names(wait)) => {
                 (now.wait, now.settled, changes) = (wait, false, changes + 1);
@@ -218,28 +218,28 @@ fn converges(seen: VisibleState, wish: &ModelTarget) -> Result<usize, String> {
             None => (now.settled, now.confirmed) = (true, names(u8::MAX)),
         }
     }
-    let count = if wish.any { wish.count.min(now.wanted.len()) } else { now.wanted.len() };
+    let count = if action.any { action.count.min(now.wanted.len()) } else { now.wanted.len() };
     let fulfilled = now.voters.names == now.wanted
         && now.voters.quorum == now.wanted.len() - count
         && now.wait == RequiredAcks::of(now.wanted.clone(), count);
-    let blocked = wish.wanted == 0
-        && wish.strict
+    let blocked = action.wanted == 0
+        && action.strict
         && !matches!(now.wait, RequiredAcks::NoStandby | RequiredAcks::Foreign);
     (changes < 12 && (fulfilled || blocked))
         .then_some(changes)
-        .ok_or_else(|| alloc::format!("{seen:?}\n{wish:?}\nends as {now:#?} after {changes} changes"))
+        .ok_or_else(|| alloc::format!("{seen:?}\n{action:?}\nends as {now:#?} after {changes} changes"))
 }
 
 #[test]
 fn every_candidate_has_all_commits_and_every_target_is_reached() {
     for (standbys, counts) in [(1, &[1][..]), (2, &[1, 2]), (3, &[1, 2])] {
-        let states = explore(standbys, counts, next).unwrap_or_else(|why| panic!("{why}"));
+        let states = explore(standbys, counts, next_change).unwrap_or_else(|why| panic!("{why}"));
         let views: BTreeSet<VisibleState> = states.iter().map(ModelState::seen).collect();
         let wishes = wishes(standbys, &[1, 2, 3]);
         for seen in &views {
-            for wish in &wishes {
-                let changes = converges(*seen, wish).unwrap_or_else(|why| panic!("{why}"));
-                assert!(changes <= 3, "{changes} changes from {seen:?} to {wish:?}");
+            for action in &wishes {
+                let changes = converges(*seen, action).unwrap_or_else(|why| panic!("{why}"));
+                assert!(changes <= 3, "{changes} changes from {seen:?} to {action:?}");
             }
         }
         assert!(states.len() > [4, 50, 1000][usize::from(standbys) - 1], "{}", states.len());
@@ -250,7 +250,7 @@ fn every_candidate_has_all_commits_and_every_target_is_reached() {
 fn the_resolver_is_safe_with_five_members() {
     // Five members are tested with a fixed count; a count that changes is tested with four.
     for count in 1..=4 {
-        let states = explore(4, &[count], next).unwrap_or_else(|why| panic!("{why}"));
+        let states = explore(4, &[count], next_change).unwrap_or_else(|why| panic!("{why}"));
         assert!(states.len() > 50_000, "{}", states.len());
     }
 }
@@ -258,26 +258,26 @@ fn the_resolver_is_safe_with_five_members() {
 #[test]
 fn the_search_finds_changes_in_the_wrong_order() {
     let faults: [(&str, ResolverFn); 5] = [
-        ("names before the record", |now| match next(now) {
+        ("names before the record", |now| match next_change(now) {
             Some(SyncChange::Record(voters)) if voters.names.len() < now.voters.names.len() => {
                 let wanted = RequiredAcks::of(now.wanted.clone(), now.wanted.len());
                 (wanted != now.wait).then_some(SyncChange::Names(wanted))
             }
             other => other,
         }),
-        ("the record before the names", |now| match next(now) {
+        ("the record before the names", |now| match next_change(now) {
             Some(SyncChange::Names(_)) if !now.wanted.is_empty() && !now.any => {
                 Some(SyncChange::Record(SyncVoters { quorum: 0, names: now.wanted.clone() }))
             }
             other => other,
         }),
         ("a list counts before it is in force", |now| {
-            next(&SyncSituation { settled: true, confirmed: now.wanted.clone(), ..now.clone() })
+            next_change(&SyncSituation { settled: true, confirmed: now.wanted.clone(), ..now.clone() })
         }),
         ("nobody has to be confirmed", |now| {
-            next(&SyncSituation { confirmed: now.wanted.clone(), ..now.clone() })
+            next_change(&SyncSituation { confirmed: now.wanted.clone(), ..now.clone() })
         }),
-        ("a quorum that is one too small", |now| match next(now) {
+        ("a quorum that is one too small", |now| match next_change(now) {
             Some(SyncChange::Record(voters)) if voters.quorum > 0 => {
                 Some(SyncChange::Record(SyncVoters { quorum: voters.quorum - 1, ..voters }))
             }
@@ -303,7 +303,7 @@ fn a_foreign_standby_list_confirms_no_standby() {
         any: false,
         strict: false,
     };
-    assert_eq!(next(&now), Some(SyncChange::Record(SyncVoters::empty())));
+    assert_eq!(next_change(&now), Some(SyncChange::Record(SyncVoters::empty())));
 }
 
 #[test]
@@ -320,12 +320,12 @@ fn the_last_synchronous_standby_stays_a_candidate_in_strict_mode() {
         any: false,
         strict: true,
     };
-    assert_eq!(next(&gone), None);
+    assert_eq!(next_change(&gone), None);
     let barred = SyncSituation { barred: names, ..gone };
-    assert_eq!(next(&barred), Some(SyncChange::Names(RequiredAcks::Forever)));
+    assert_eq!(next_change(&barred), Some(SyncChange::Names(RequiredAcks::Forever)));
     // Outside strict mode commits continue, and then only the leader certainly has them.
     let lenient = SyncSituation { strict: false, ..barred };
-    assert_eq!(next(&lenient), Some(SyncChange::Record(SyncVoters::empty())));
+    assert_eq!(next_change(&lenient), Some(SyncChange::Record(SyncVoters::empty())));
     let after = SyncSituation { voters: SyncVoters::empty(), ..lenient };
-    assert_eq!(next(&after), Some(SyncChange::Names(RequiredAcks::NoStandby)));
+    assert_eq!(next_change(&after), Some(SyncChange::Names(RequiredAcks::NoStandby)));
 }

@@ -12,17 +12,17 @@ use api::backups::{ArchiveGap, BackupEntry};
 use config::BackupConfig;
 use dcs::Timeline;
 
-use super::tool::{BackupTool, SHORT};
+use super::tool::{BackupTool, SHORT_TIMEOUT};
 use crate::jobs::archive;
 use crate::jobs::point_in_time::Ancestry;
-use crate::postgres::{Paths, controldata, files, off_loop, promote, waldump};
+use crate::postgres::{Paths, controldata, files, promote, run_blocking, waldump};
 
 /// How many timeline numbers below the present one are checked, at most.
 const NUMBERS: u32 = 200;
 /// Time between two looks at the archiver.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time to wait until Postgres has archived the history file of its new timeline.
-const HISTORY: Duration = Duration::from_secs(10);
+const HISTORY_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The archive, as `archive_command` and `restore_command` reach it.
 struct WalArchive<'a> {
@@ -52,11 +52,11 @@ pub(super) async fn fill(
             // The segment with the end of a timeline is archived under the next timeline.
             let numbers = (newest.lsn / size + 1..end / size).rev();
             let names = numbers.map(|number| segment_name(present, number, size));
-            lost = lost.or(archive.segments(names).await?);
+            lost = lost.or(archive.archive_segments(names).await?);
         }
     }
     let oldest = backups.iter().map(|entry| entry.timeline).min().unwrap_or(present.timeline);
-    archive.histories(oldest, present.timeline).await?;
+    archive.archive_history_files(oldest, present.timeline).await?;
     Ok(lost)
 }
 
@@ -107,7 +107,7 @@ fn segment_name(present: &Ancestry, number: u64, size: u64) -> String {
 impl WalArchive<'_> {
     /// Archives segments, from the newest back to one that is there. Returns the first one that this
     /// server does not have either.
-    async fn segments(&self, names: impl Iterator<Item = String>) -> anyhow::Result<Option<String>> {
+    async fn archive_segments(&self, names: impl Iterator<Item = String>) -> anyhow::Result<Option<String>> {
         for name in names {
             if self.has(&name).await? {
                 break;
@@ -123,7 +123,7 @@ impl WalArchive<'_> {
 
     /// Gives each timeline number a history file. Postgres looks for these files one by one, and
     /// takes the last one before a gap for the newest timeline.
-    async fn histories(&self, oldest: u32, present: u32) -> anyhow::Result<()> {
+    async fn archive_history_files(&self, oldest: u32, present: u32) -> anyhow::Result<()> {
         // From the top down, because the newest file in the archive must be a real history.
         for number in (oldest.max(present.saturating_sub(NUMBERS)).max(2)..=present).rev() {
             let name = format!("{number:08X}.history");
@@ -132,7 +132,7 @@ impl WalArchive<'_> {
                 continue;
             }
             let (from, to) = (self.paths.wal().join(&name), self.folder.join(&name));
-            let written = off_loop(move || match fs::read(&from) {
+            let written = run_blocking(move || match fs::read(&from) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => fs::write(&to, promote::MARK),
                 read => fs::write(&to, read?),
             });
@@ -149,13 +149,13 @@ impl WalArchive<'_> {
         let archived = async {
             loop {
                 let ready = ready.clone();
-                if !off_loop(move || ready.try_exists()).await? {
+                if !run_blocking(move || ready.try_exists()).await? {
                     return anyhow::Ok(());
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(HISTORY, archived)
+        tokio::time::timeout(HISTORY_FILE_TIMEOUT, archived)
             .await
             .with_context(|| format!("{name} is not archived yet"))?
     }
@@ -168,9 +168,10 @@ impl WalArchive<'_> {
     /// Archives a file of the private directory, and removes it.
     async fn send(&self, name: &str) -> anyhow::Result<()> {
         let file = self.folder.join(name);
-        let output =
-            archive::shell(self.paths, &self.push, name, &file.display().to_string()).run(SHORT).await;
-        off_loop(move || files::remove(&file)).await?;
+        let output = archive::shell(self.paths, &self.push, name, &file.display().to_string())
+            .run(SHORT_TIMEOUT)
+            .await;
+        run_blocking(move || files::remove(&file)).await?;
         let output = output?;
         ensure!(output.code == Some(0), "the archive does not take {name}: {}", output.tail());
         Ok(())

@@ -14,7 +14,7 @@ pub(super) const PATIENT: SessionTimeouts =
     SessionTimeouts { deadline: Duration::from_secs(60), statement_timeout: Duration::from_secs(60) };
 
 /// Runs a statement, and returns the first value of its answer.
-pub(super) async fn value(session: &PostgresSession, sql: &str) -> anyhow::Result<String> {
+pub(super) async fn query_value(session: &PostgresSession, sql: &str) -> anyhow::Result<String> {
     let rows = session.simple(sql).await?;
     rows.first().and_then(|row| row.first()?.clone()).context("Postgres gave no answer")
 }
@@ -47,7 +47,7 @@ pub(super) async fn wait_for(
              AND pg_walfile_name(pg_current_wal_flush_lsn()) > '{segment}' COLLATE \"C\")"
     );
     let archived = async {
-        while value(session, &sql).await? != "t" {
+        while query_value(session, &sql).await? != "t" {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -68,7 +68,7 @@ pub(super) async fn switch_and_wait(server: &ConnectTarget, limit: Duration) -> 
     let session = PostgresSession::open(server, PATIENT).await?;
     // Postgres does not end an empty segment.
     let segment =
-        value(&session, "SELECT pg_walfile_name(pg_create_restore_point('matriarch check'))").await?;
+        query_value(&session, "SELECT pg_walfile_name(pg_create_restore_point('matriarch check'))").await?;
     session.simple("SELECT pg_switch_wal()").await?;
     wait_for(&session, &segment, limit).await
 }

@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 use super::archiver;
 use super::repository::{Repositories, newest, other_cluster};
-use super::tool::{CpuPriority, LONG, SHORT};
+use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
 use crate::os::program::{Output, Program};
-use crate::postgres::{ConnectTarget, off_loop, paths};
+use crate::postgres::{ConnectTarget, paths, run_blocking};
 use crate::settings::Settings;
 
 /// The operator's commands, with what they need to know about this server.
@@ -71,13 +71,15 @@ impl CommandTool {
         }
     }
 
-    pub(super) async fn catalogue(
+    pub(super) async fn catalog(
         &self,
         known: &anyhow::Result<Repositories>,
         cluster: SystemId,
     ) -> anyhow::Result<Vec<BackupEntry>> {
-        let output =
-            succeeded("list", self.shell(&self.commands.list, CpuPriority::Normal).run(SHORT).await?)?;
+        let output = require_success(
+            "list",
+            self.shell(&self.commands.list, CpuPriority::Normal).run(SHORT_TIMEOUT).await?,
+        )?;
         let backups = parse(&output.stdout, &self.repository, cluster)?;
         if let Ok(known) = known {
             known.check(&self.repository, Some(newest(&backups)))?;
@@ -87,15 +89,18 @@ impl CommandTool {
 
     pub(super) async fn backup(&self, kind: &str) -> anyhow::Result<()> {
         ensure!(kind == "full", "backup.commands makes only full backups: run matriarchctl backup run");
-        succeeded("backup", self.shell(&self.commands.backup, CpuPriority::Lowest).run(LONG).await?)?;
+        require_success(
+            "backup",
+            self.shell(&self.commands.backup, CpuPriority::Lowest).run(LONG_TIMEOUT).await?,
+        )?;
         if let Some(expire) = &self.commands.expire {
-            succeeded("expire", self.shell(expire, CpuPriority::Lowest).run(LONG).await?)?;
+            require_success("expire", self.shell(expire, CpuPriority::Lowest).run(LONG_TIMEOUT).await?)?;
         }
         Ok(())
     }
 
     pub(super) async fn check(&self) -> anyhow::Result<()> {
-        archiver::switch_and_wait(&self.server, SHORT).await
+        archiver::switch_and_wait(&self.server, SHORT_TIMEOUT).await
     }
 
     pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
@@ -104,13 +109,13 @@ impl CommandTool {
                 "backup.commands.verify is not set: set it, or test the backups with matriarchctl backup drill"
             )
         };
-        let output = self.shell(line, CpuPriority::Lowest).run(LONG).await?;
-        Ok(succeeded("verify", output).err().map(|error| error.to_string()).into_iter().collect())
+        let output = self.shell(line, CpuPriority::Lowest).run(LONG_TIMEOUT).await?;
+        Ok(require_success("verify", output).err().map(|error| error.to_string()).into_iter().collect())
     }
 
     pub(super) async fn restore(&self, label: &str, to: &Path, priority: CpuPriority) -> anyhow::Result<()> {
         let data_dir = self.data_dir.clone();
-        let links = off_loop(move || paths::links(&data_dir)).await?;
+        let links = run_blocking(move || paths::links(&data_dir)).await?;
         // Such tools restore a tablespace to its old place, where the running server uses it.
         ensure!(
             !links.iter().any(|(link, _)| link.iter().any(|part| part == "pg_tblspc")),
@@ -118,11 +123,12 @@ impl CommandTool {
         );
         let program = self.shell(&self.commands.restore, priority).env("BACKUP", label);
         // A command that forgets $DIRECTORY must not write into the data directory.
-        succeeded("restore", program.env("DIRECTORY", to).env("PGDATA", to).run(LONG).await?).map(drop)
+        require_success("restore", program.env("DIRECTORY", to).env("PGDATA", to).run(LONG_TIMEOUT).await?)
+            .map(drop)
     }
 }
 
-fn succeeded(name: &str, output: Output) -> anyhow::Result<Output> {
+fn require_success(name: &str, output: Output) -> anyhow::Result<Output> {
     ensure!(output.code == Some(0), "backup.commands.{name} failed: {}", output.tail());
     Ok(output)
 }

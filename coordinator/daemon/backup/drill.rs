@@ -12,15 +12,15 @@ use api::backups::DrillResult;
 use config::BackupConfig;
 use dcs::Moment;
 
-use super::archiver::{self, value};
+use super::archiver::{self, query_value};
 use super::drill_checks::{self, CHECKING, TableSample};
 use super::now;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
-use super::tool::{BackupTool, CpuPriority, LONG};
+use super::tool::{BackupTool, CpuPriority, LONG_TIMEOUT};
 use crate::data_dir::{free_space, list};
 use crate::postgres::query::PostgresSession;
-use crate::postgres::{ConnectTarget, files, off_loop};
+use crate::postgres::{ConnectTarget, files, run_blocking};
 use crate::settings::Settings;
 
 /// Port in the name of the socket.
@@ -29,7 +29,7 @@ const PORT: u16 = 5433;
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The file that names the directory of a drill. It exists as long as that directory.
-fn note(settings: &Settings) -> PathBuf {
+fn note_file(settings: &Settings) -> PathBuf {
     config::backup_folder(&settings.paths.data_dir).join("drill")
 }
 
@@ -38,8 +38,8 @@ fn note(settings: &Settings) -> PathBuf {
 /// # Errors
 /// If its server does not end, or a file cannot be removed.
 pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
-    let file = note(settings);
-    let place = match off_loop(move || std::fs::read(&file)).await {
+    let file = note_file(settings);
+    let place = match run_blocking(move || std::fs::read(&file)).await {
         Ok(place) => PathBuf::from(OsString::from_vec(place)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).context("reading where the last drill ran"),
@@ -48,11 +48,11 @@ pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
     ensure!(
         server.paths.data_dir.ends_with(name(settings)),
         "{} is damaged: remove it",
-        note(settings).display()
+        note_file(settings).display()
     );
     server.remove().await?;
-    let file = note(settings);
-    off_loop(move || files::remove(&file).map(drop)).await.context("removing the note about the drill")
+    let file = note_file(settings);
+    run_blocking(move || files::remove(&file).map(drop)).await.context("removing the note about the drill")
 }
 
 fn name(settings: &Settings) -> String {
@@ -92,13 +92,13 @@ impl RestoreDrill<'_> {
         let (settings, drill) = (self.settings, &self.backup.drill);
         let server = self.create(&plan).await?;
         let point = format!("matriarch drill {}", jiff::Timestamp::now().as_millisecond());
-        let samples = self.mark(&point, result).await?;
+        let samples = self.write_restore_point(&point, result).await?;
         let plan = RestorePlan { target: RecoveryTarget::Point(point), ..plan };
         let checked = async {
             let began = Moment::now();
             let command = scratch::restore_command(settings, self.backup);
             server.restore((self.tool, command), &plan, self.source, progress).await?;
-            let running = server.run(LONG);
+            let running = server.run(LONG_TIMEOUT);
             tokio::pin!(running);
             tokio::select! {
                 ended = &mut running => bail!(
@@ -106,7 +106,7 @@ impl RestoreDrill<'_> {
                     plan.backup.label,
                     scratch::why_ended(&ended?.errors())
                 ),
-                _ = server.reached() => {}
+                _ = server.wait_for_target() => {}
             }
             let took = Moment::now().since(began);
             result.restore_seconds = Some(took.as_secs_f64());
@@ -125,7 +125,7 @@ impl RestoreDrill<'_> {
         };
         tokio::select! {
             checked = checked => checked,
-            too_large = self.outgrows(&server) => Err(too_large),
+            too_large = self.wait_until_too_large(&server) => Err(too_large),
         }
     }
 
@@ -136,11 +136,13 @@ impl RestoreDrill<'_> {
             drill.directory.clone().unwrap_or_else(|| config::backup_folder(&settings.paths.data_dir));
         let server = ScratchServer::new(settings, parent.join(name(settings)), PORT, CpuPriority::Lowest);
         let size = scratch::expected_size(settings, plan).await;
-        self.is_allowed(size)?;
-        server.has_room(settings, size).await?;
+        self.check_allowed(size)?;
+        server.check_space(settings, size).await?;
         server.create(settings).await?;
-        let (file, place) = (note(settings), server.paths.data_dir.clone().into_os_string().into_vec());
-        off_loop(move || files::write(&file, &place, 0o600)).await.context("noting where the drill runs")?;
+        let (file, place) = (note_file(settings), server.paths.data_dir.clone().into_os_string().into_vec());
+        run_blocking(move || files::write(&file, &place, 0o600))
+            .await
+            .context("noting where the drill runs")?;
         Ok(server)
     }
 
@@ -154,13 +156,18 @@ impl RestoreDrill<'_> {
     /// Writes a restore point, and waits until it is archived. Returns the state of the compared
     /// tables at that point. The segment is not ended early, so the wait shows what a lost host would
     /// lose.
-    async fn mark(&self, point: &str, result: &mut DrillResult) -> anyhow::Result<Vec<TableSample>> {
+    async fn write_restore_point(
+        &self,
+        point: &str,
+        result: &mut DrillResult,
+    ) -> anyhow::Result<Vec<TableSample>> {
         let drill = &self.backup.drill;
         let reader = drill_checks::open(&self.in_database(self.settings.local())).await?;
         let watcher = PostgresSession::open(&self.settings.local(), CHECKING).await?;
         reader.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
         let segment =
-            value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))")).await?;
+            query_value(&reader, &format!("SELECT pg_walfile_name(pg_create_restore_point('{point}'))"))
+                .await?;
         let written = Moment::now();
         let sampled = async {
             let samples = drill_checks::sample(&reader, drill).await;
@@ -178,7 +185,7 @@ impl RestoreDrill<'_> {
         Ok(samples)
     }
 
-    fn is_allowed(&self, size: u64) -> anyhow::Result<()> {
+    fn check_allowed(&self, size: u64) -> anyhow::Result<()> {
         match self.backup.drill.max_size {
             Some(most) if size > most => bail!(
                 "the copy needs at least {} MB, and drill.max_size is {} MB: raise it",
@@ -190,13 +197,13 @@ impl RestoreDrill<'_> {
     }
 
     /// Returns when the copy is too large, or takes the space that the cluster needs.
-    async fn outgrows(&self, server: &ScratchServer) -> anyhow::Error {
+    async fn wait_until_too_large(&self, server: &ScratchServer) -> anyhow::Error {
         let reserve = self.settings.postgres.matriarch.min_free_space;
         let is_limited = self.backup.drill.max_size.is_some();
         loop {
             tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
             let paths = server.paths.clone();
-            let measured = off_loop(move || {
+            let measured = run_blocking(move || {
                 // The server removes files while they are counted. The next look counts again.
                 let size = |path: &PathBuf| list::size(path).map_or(0, |(bytes, _)| bytes);
                 let parts = [paths.data_dir.clone(), paths.beside(".tablespaces")];
@@ -207,7 +214,7 @@ impl RestoreDrill<'_> {
                     return anyhow!("the drill was ended, because its disk has only {} MB free", free >> 20);
                 }
                 Ok((size, _)) => {
-                    if let Err(error) = self.is_allowed(size) {
+                    if let Err(error) = self.check_allowed(size) {
                         return error;
                     }
                 }

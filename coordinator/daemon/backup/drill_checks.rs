@@ -8,7 +8,7 @@ use api::backups::DrillResult;
 use config::DrillSettings;
 
 use super::scratch::ScratchServer;
-use super::tool::{CpuPriority, LONG};
+use super::tool::{CpuPriority, LONG_TIMEOUT};
 use crate::postgres::ConnectTarget;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
@@ -120,12 +120,12 @@ async fn compare(
     let restored = read(copy, &sample.table, sample.with_checksum).await.context("in the copy")?;
     let is_changing = restored != sample.content
         && read(&open(live).await?, &sample.table, sample.with_checksum).await? != sample.content;
-    judge(sample, &restored, is_changing)
+    compare_table(sample, &restored, is_changing)
 }
 
 /// Compares a table of the copy with the sample. A commit at the moment of the restore point can be
 /// in the copy and not in the sample. Then the table of the cluster has changed since the sample.
-fn judge(sample: &TableSample, restored: &TableContent, is_changing: bool) -> anyhow::Result<String> {
+fn compare_table(sample: &TableSample, restored: &TableContent, is_changing: bool) -> anyhow::Result<String> {
     let (table, rows, live) = (&sample.table, restored.rows, sample.content.rows);
     if *restored == sample.content {
         let checksum = if sample.with_checksum { ", the same checksum" } else { "" };
@@ -162,7 +162,7 @@ async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
         .args(["-h", &address.host, "-p", &address.port.to_string(), "-U", &address.login.user])
         .env("PGOPTIONS", "-c default_transaction_read_only=off -c statement_timeout=0")
         .in_c_locale()
-        .run(LONG)
+        .run(LONG_TIMEOUT)
         .await?;
     let report = format!("{} {}", output.text(), output.errors());
     let report: String =
@@ -181,7 +181,7 @@ mod tests {
         let sample =
             TableSample { table: "t".to_owned(), with_checksum: true, content: content(50_000, "1") };
         let judged = |rows, checksum, is_changing| {
-            judge(&sample, &content(rows, checksum), is_changing).map_err(|error| error.to_string())
+            compare_table(&sample, &content(rows, checksum), is_changing).map_err(|error| error.to_string())
         };
         judged(50_000, "1", false).unwrap();
         judged(50_400, "2", true).unwrap();

@@ -16,10 +16,10 @@ use crate::settings::Settings;
 /// Time between two questions to the replica, and the time limit for its answer.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica that has not answered for this time is given up. pgBackRest would wait for 30 minutes.
-const SILENT: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns where this member has its files, if backups are read from replicas.
-pub(super) fn offer(settings: &Settings) -> Option<ReplicaFiles> {
+pub(super) fn published_location(settings: &Settings) -> Option<ReplicaFiles> {
     settings.postgres.backup.as_ref().filter(|backup| backup.from_replica)?;
     Some(ReplicaFiles {
         data_dir: settings.paths.data_dir.display().to_string(),
@@ -71,12 +71,12 @@ async fn from_member(
     let ((host, _), url) = address.zip(url).context("it has published no address")?;
     let client = RestClient::new(&ClientSettings::for_peers(&context.settings.node.ctl))?;
     let url = format!("{url}/backups");
-    let answer = client.ask("GET", &url, None, SILENT).await?.json();
+    let answer = client.ask("GET", &url, None, SILENCE_TIMEOUT).await?.json();
     let files = answer.and_then(|answer| serde_json::from_value::<BackupCatalog>(answer).ok()?.replica_files);
     let files = files.context("it does not use backup.from_replica yet, which takes up to a minute")?;
     let falls_silent = async {
         let mut answered = Moment::now();
-        while Moment::now().since(answered) < SILENT {
+        while Moment::now().since(answered) < SILENCE_TIMEOUT {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if client.ask("GET", &url, None, CHECK_INTERVAL).await.is_ok() {
                 answered = Moment::now();
@@ -85,6 +85,6 @@ async fn from_member(
     };
     tokio::select! {
         done = tool.backup(kind, Some((&host, &files)), progress) => done,
-        () = falls_silent => Err(anyhow!("it has not answered for {} s during the backup", SILENT.as_secs())),
+        () = falls_silent => Err(anyhow!("it has not answered for {} s during the backup", SILENCE_TIMEOUT.as_secs())),
     }
 }

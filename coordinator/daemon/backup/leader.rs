@@ -16,7 +16,8 @@ use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
 use super::tool::BackupTool;
 use super::{
-    BackupWork, PAUSE, SharedBackups, archive_gaps, archiver, change, from_replica, now, results, schedule,
+    BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, now, results,
+    schedule, update_state,
 };
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::{self, Ancestry};
@@ -24,7 +25,7 @@ use crate::log::retries::Retries;
 use crate::postgres::query::PostgresSession;
 
 /// Time until the next look, if Postgres cannot be backed up yet.
-const SOON: Duration = Duration::from_secs(2);
+const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 /// Names in the list of retries.
 const ARCHIVE: &str = "archive the WAL";
 const GAPS: &str = "close the gaps in the archive after a promotion";
@@ -57,7 +58,7 @@ pub(super) struct LeaderWork<'a> {
     pub context: &'a JobContext,
     pub backup: &'a BackupConfig,
     pub state: &'a SharedBackups,
-    pub knowledge: &'a watch::Sender<ArchiveKnowledge>,
+    pub archive_state: &'a watch::Sender<ArchiveKnowledge>,
     pub retries: &'a Retries,
 }
 
@@ -67,25 +68,25 @@ impl LeaderWork<'_> {
     pub(super) async fn run(&self, requested: Option<BackupWork>) -> anyhow::Result<Duration> {
         let tool = BackupTool::prepare(&self.context.settings, self.backup).await?;
         let obstacle = obstacle(self.context).await?;
-        change(self.state, |state| {
+        update_state(self.state, |state| {
             state.why_unread = obstacle.filter(|why| *why != READ_ONLY).map(str::to_owned);
         });
         if let Some(why) = obstacle {
             ensure!(requested.is_none(), why);
             // A pending restart is shown by `matriarchctl list`.
-            return Ok(SOON);
+            return Ok(NOT_READY_DELAY);
         }
         let timelines = self.read(&tool).await?;
         let known = self.state.borrow().clone();
         let scheduled = || schedule::due(self.backup, &known, &ZonedDateTime::now());
         let work = requested.or_else(|| self.needs_backup(&timelines.present).then_some(BackupWork::Full));
-        let Some(work) = work.or_else(scheduled) else { return Ok(PAUSE) };
+        let Some(work) = work.or_else(scheduled) else { return Ok(SCHEDULE_INTERVAL) };
         let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
-        change(self.state, |state| state.running = Some(running));
+        update_state(self.state, |state| state.running = Some(running));
         self.perform(&tool, work, &timelines).await?;
         self.read(&tool).await?;
         let damage = self.state.borrow().damage().filter(|_| work == BackupWork::Verify);
-        damage.map_or(Ok(PAUSE), |damage| Err(DamagedRepository(damage).into()))
+        damage.map_or(Ok(SCHEDULE_INTERVAL), |damage| Err(DamagedRepository(damage).into()))
     }
 
     /// Does the work.
@@ -96,7 +97,7 @@ impl LeaderWork<'_> {
         timelines: &ClusterTimelines,
     ) -> anyhow::Result<()> {
         let progress = |percent| {
-            change(self.state, |state| {
+            update_state(self.state, |state| {
                 state.running.iter_mut().for_each(|running| running.percent = Some(percent));
             });
         };
@@ -108,7 +109,7 @@ impl LeaderWork<'_> {
                     }
                     _ => tool.backup(work.name(), progress).await.map(|()| None)?,
                 };
-                change(self.state, |state| state.source = source);
+                update_state(self.state, |state| state.source = source);
                 tracing::info!("a backup ({}) is complete", work.name());
             }
             BackupWork::Check => tool.check().await?,
@@ -120,14 +121,14 @@ impl LeaderWork<'_> {
                 let newest = backups.last().map(|newest| &newest.label);
                 problems
                     .extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
-                change(self.state, |state| {
+                update_state(self.state, |state| {
                     state.verified = Some(BackupVerification { at: now(), problems, gaps });
                 });
             }
             BackupWork::Drill => {
                 let backups = self.state.borrow().backups.clone();
                 let plan = target::plan((Some("latest"), None), &backups, timelines, now());
-                let source = source(self.context, &timelines.present)?;
+                let source = restore_source(self.context, &timelines.present)?;
                 let drill =
                     RestoreDrill { settings: &self.context.settings, backup: self.backup, tool, source };
                 let result = drill.run(plan.map_err(anyhow::Error::msg)?, progress).await;
@@ -135,7 +136,7 @@ impl LeaderWork<'_> {
                     [] => tracing::info!("the restore drill has passed with the backup {}", result.backup),
                     problems => tracing::error!("the restore drill failed: {}", problems.join("; ")),
                 }
-                change(self.state, |state| {
+                update_state(self.state, |state| {
                     let good = result.problems.is_empty().then_some(result.ended);
                     (state.good_drill_at, state.drill) = (good.or(state.good_drill_at), Some(result));
                 });
@@ -161,12 +162,12 @@ impl LeaderWork<'_> {
 
         let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
         let known = Repositories::read(&context.dcs).await;
-        let backups = tool.catalogue(&known, session.system_id()).await?;
+        let backups = tool.catalog(&known, session.system_id()).await?;
         let (place, newest) = (self.backup.repository.to_string(), repository::newest(&backups));
-        async { known?.note(context, &place, newest).await }.await.unwrap_or_else(warn);
+        async { known?.record_newest(context, &place, newest).await }.await.unwrap_or_else(warn);
 
         let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
-        let restores = restores.or_else(|| self.knowledge.borrow().timelines.as_ref()?.restores.clone());
+        let restores = restores.or_else(|| self.archive_state.borrow().timelines.as_ref()?.restores.clone());
         let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
         self.close_gaps(&present, &backups).await;
         let timelines = ClusterTimelines { present, restores };
@@ -179,8 +180,8 @@ impl LeaderWork<'_> {
             ),
             None => self.retries.succeeded(ARCHIVE),
         }
-        self.knowledge.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
-        change(state, |state| {
+        self.archive_state.send_modify(|knowledge| knowledge.timelines = Some(timelines.clone()));
+        update_state(state, |state| {
             (state.backups, state.archived_at, state.read_at) = (backups, archived_at, Some(now()));
         });
         self.show_next_drill();
@@ -188,14 +189,14 @@ impl LeaderWork<'_> {
     }
 
     fn show_next_drill(&self) {
-        change(self.state, |state| {
+        update_state(self.state, |state| {
             state.next_drill_at = schedule::next_drill(self.backup, state, &ZonedDateTime::now());
         });
     }
 
     /// Closes the gaps in the archive, once for each timeline.
     async fn close_gaps(&self, present: &Ancestry, backups: &[BackupEntry]) {
-        if self.knowledge.borrow().filled == Some(present.timeline) {
+        if self.archive_state.borrow().filled == Some(present.timeline) {
             return;
         }
         match archive_gaps::fill(&self.context.settings.paths, self.backup, present, backups).await {
@@ -206,7 +207,7 @@ impl LeaderWork<'_> {
                         "neither the archive nor this server has {segment}, so a new backup is made"
                     );
                 }
-                self.knowledge.send_modify(|knowledge| {
+                self.archive_state.send_modify(|knowledge| {
                     knowledge.filled = Some(present.timeline);
                     knowledge.gap_at = lost.map(|_| now()).or(knowledge.gap_at);
                 });
@@ -226,7 +227,7 @@ impl LeaderWork<'_> {
     /// Returns true if the newest backup cannot be recovered up to now: it is on a timeline that the
     /// cluster has left, it is damaged, or the archive has a gap after it.
     fn needs_backup(&self, present: &Ancestry) -> bool {
-        let gap_at = self.knowledge.borrow().gap_at;
+        let gap_at = self.archive_state.borrow().gap_at;
         let state = self.state.borrow();
         let Some(newest) = state.backups.last() else { return false };
         let mut gaps = state.verified.iter().flat_map(|verified| &verified.gaps);
@@ -236,7 +237,7 @@ impl LeaderWork<'_> {
 }
 
 /// Returns what a restore must know about this cluster.
-pub(super) fn source(context: &JobContext, present: &Ancestry) -> anyhow::Result<SourceCluster> {
+pub(super) fn restore_source(context: &JobContext, present: &Ancestry) -> anyhow::Result<SourceCluster> {
     let session = context.session.as_ref().context("Postgres does not answer")?;
     let used = context.view.timeline().max(context.view.claim.timeline).max(Timeline(present.timeline));
     Ok(SourceCluster { system_id: session.system_id(), used })

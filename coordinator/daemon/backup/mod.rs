@@ -38,9 +38,9 @@ use target::ClusterTimelines;
 use tool::BackupTool;
 
 /// Time between two looks at the schedule.
-const PAUSE: Duration = Duration::from_secs(60);
+const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time until the next try after an error. A failed backup costs much, so it is repeated less often.
-const AGAIN: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The name of this work in the list of retries.
 const BACKUP: &str = "make and verify backups";
 /// The name of a state in the same list: this host does not have the repository.
@@ -94,12 +94,12 @@ pub struct BackupWorker {
     due: Moment,
     state: SharedBackups,
     changes: watch::Receiver<Arc<BackupCatalog>>,
-    knowledge: watch::Sender<ArchiveKnowledge>,
+    archive_state: watch::Sender<ArchiveKnowledge>,
     /// The copy of an earlier state. It is removed when its sender is dropped.
     copy: JoinSet<()>,
     copy_ends: Option<oneshot::Sender<CopyStopped>>,
     /// True after the look for a copy that an earlier daemon has left.
-    has_looked: bool,
+    has_checked_copy: bool,
 }
 
 impl Default for BackupWorker {
@@ -111,10 +111,10 @@ impl Default for BackupWorker {
             due: Moment::now(),
             state,
             changes,
-            knowledge: watch::Sender::default(),
+            archive_state: watch::Sender::default(),
             copy: JoinSet::new(),
             copy_ends: None,
-            has_looked: false,
+            has_checked_copy: false,
         }
     }
 }
@@ -136,7 +136,7 @@ impl BackupWorker {
         // It only reads the catalogue, or waits after an error.
         self.working.abort_all();
         let running = RunningBackupWork { what: work.name().to_owned(), since: now(), percent: None };
-        change(&self.state, |state| state.running = Some(running));
+        update_state(&self.state, |state| state.running = Some(running));
         (self.requested, self.due) = (Some(work), Moment::now());
         Ok(())
     }
@@ -144,8 +144,8 @@ impl BackupWorker {
     /// Ends the work in progress, and reads the catalogue again at once.
     pub fn interrupt(&mut self) {
         self.working.abort_all();
-        self.knowledge.send_modify(|knowledge| knowledge.timelines = None);
-        change(&self.state, |state| {
+        self.archive_state.send_modify(|knowledge| knowledge.timelines = None);
+        update_state(&self.state, |state| {
             (state.running, state.read_at, state.error) = (None, None, String::new());
         });
         (self.requested, self.due) = (None, Moment::now());
@@ -164,7 +164,7 @@ impl BackupWorker {
         wanted: RestoreRequest,
     ) -> Result<(), CommandReply> {
         let known = self.state();
-        let timelines = self.knowledge.borrow().timelines.clone();
+        let timelines = self.archive_state.borrow().timelines.clone();
         let is_present = |known: &ClusterTimelines| Some(Timeline(known.present.timeline)) == timeline;
         if timelines.as_ref().is_some_and(|known| !is_present(known)) && known.running.is_none() {
             self.interrupt();
@@ -195,7 +195,7 @@ impl BackupWorker {
         let plan = target::plan(asked, &whole, &timelines, now())
             .or_else(|_| target::plan(asked, &known.backups, &timelines, now()))
             .map_err(|why| CommandReply::text(400, why))?;
-        let source = leader::source(context, &timelines.present)
+        let source = leader::restore_source(context, &timelines.present)
             .map_err(|why| CommandReply::text(503, why.to_string()))?;
         let (earlier, into) = if wanted.reuse {
             let stopped = self.stop_copy().map_err(|why| CommandReply::text(409, why))?;
@@ -212,7 +212,7 @@ impl BackupWorker {
         let label = plan.backup.label.clone();
         let target = wanted.to.unwrap_or_else(|| format!("the end of the backup {label}"));
         let copy = RestoredCopy { target, backup: label, into, since: now(), ..RestoredCopy::default() };
-        change(&self.state, |state| state.copy = Some(copy.clone()));
+        update_state(&self.state, |state| state.copy = Some(copy.clone()));
         let (end, ended) = oneshot::channel();
         self.copy_ends = Some(end);
         let served = ServedCopy::new(context.settings.clone(), self.state.clone(), copy);
@@ -228,9 +228,9 @@ impl BackupWorker {
 
     /// Reads the catalogue again after a restore of the cluster. Serves the copy again if it was not
     /// used.
-    pub fn look_for_copy(&mut self) {
+    pub fn check_for_copy(&mut self) {
         self.interrupt();
-        self.has_looked = false;
+        self.has_checked_copy = false;
     }
 
     /// Stops the server of the copy, so that the copy can replace the data directory. Returns a
@@ -238,13 +238,13 @@ impl BackupWorker {
     ///
     /// # Errors
     /// If there is no copy that can be read, or it is in another directory.
-    pub fn hand_over(&mut self) -> Result<watch::Receiver<bool>, String> {
+    pub fn release_copy(&mut self) -> Result<watch::Receiver<bool>, String> {
         if self.state.borrow().copy.as_ref().is_some_and(|copy| copy.into.is_some()) {
             let why = "a copy from --into is only for reading: run matriarchctl backup discard, and restore without --into";
             return Err(why.to_owned());
         }
         let stopped = self.stop_copy()?;
-        change(&self.state, |state| state.copy = None);
+        update_state(&self.state, |state| state.copy = None);
         Ok(stopped)
     }
 
@@ -261,7 +261,7 @@ impl BackupWorker {
 
     /// Ends the copy and removes it.
     pub fn discard_copy(&mut self, settings: Arc<Settings>) {
-        change(&self.state, |state| {
+        update_state(&self.state, |state| {
             if let Some(copy) = &mut state.copy {
                 (copy.socket, copy.is_left, copy.problem) = (None, false, "it is being removed".to_owned());
             }
@@ -280,7 +280,7 @@ impl BackupWorker {
             tokio::select! {
                 Ok(()) = self.changes.changed() => return false,
                 Some(ended) = self.working.join_next() => {
-                    let pause = ended.unwrap_or(PAUSE);
+                    let pause = ended.unwrap_or(SCHEDULE_INTERVAL);
                     self.due = self.due.min(Moment::now() + pause);
                 }
                 () = tokio::time::sleep(Moment::now().until(self.due)), if self.working.is_empty() => return true,
@@ -290,9 +290,9 @@ impl BackupWorker {
 
     /// Begins what is due. Ends it if this node stops being the leader.
     pub fn begin(&mut self, context: JobContext, retries: &Retries) {
-        self.due = Moment::now() + PAUSE;
-        if !self.has_looked && !self.has_copy() {
-            self.has_looked = true;
+        self.due = Moment::now() + SCHEDULE_INTERVAL;
+        if !self.has_checked_copy && !self.has_copy() {
+            self.has_checked_copy = true;
             let (end, ended) = oneshot::channel();
             self.copy_ends = Some(end);
             self.copy.spawn(ServedCopy::take_over(context.settings.clone(), self.state.clone(), ended));
@@ -301,9 +301,9 @@ impl BackupWorker {
         let leads = context.lease.state.borrow().leading().is_some();
         let (retries, requested) = (retries.clone(), self.requested.take());
         let Some(backup) = backup.clone().filter(|_| leads) else {
-            let replica_files = from_replica::offer(&context.settings);
+            let replica_files = from_replica::published_location(&context.settings);
             let why_unread = backup.is_none().then(|| NOT_SET_UP.to_owned());
-            change(&self.state, |state| {
+            update_state(&self.state, |state| {
                 *state = BackupCatalog {
                     copy: state.copy.take(),
                     replica_files,
@@ -311,16 +311,17 @@ impl BackupWorker {
                     ..BackupCatalog::default()
                 }
             });
-            self.knowledge.send_replace(ArchiveKnowledge::default());
-            self.working.spawn(stand_by(context, backup, retries));
+            self.archive_state.send_replace(ArchiveKnowledge::default());
+            self.working.spawn(run_as_replica(context, backup, retries));
             return;
         };
-        let (state, knowledge) = (self.state.clone(), self.knowledge.clone());
+        let (state, knowledge) = (self.state.clone(), self.archive_state.clone());
         self.working.spawn(async move {
             clean_up(&context.settings, &retries).await;
             let (context, backup, state, knowledge, retries) =
                 (&context, &backup, &state, &knowledge, &retries);
-            lead(LeaderWork { context, backup, state, knowledge, retries }, requested).await
+            run_as_leader(LeaderWork { context, backup, state, archive_state: knowledge, retries }, requested)
+                .await
         });
     }
 }
@@ -338,29 +339,29 @@ async fn clean_up(settings: &Settings, retries: &Retries) {
 }
 
 /// The work of a member that makes no backups. Returns the time until the next look.
-async fn stand_by(context: JobContext, backup: Option<BackupConfig>, retries: Retries) -> Duration {
+async fn run_as_replica(context: JobContext, backup: Option<BackupConfig>, retries: Retries) -> Duration {
     clean_up(&context.settings, &retries).await;
     // The leader reports problems of the repository.
     leader::RETRIED.iter().for_each(|what| retries.succeeded(what));
     let Some(backup) = backup else {
-        succeeded(&retries);
-        return PAUSE;
+        clear_problems(&retries);
+        return SCHEDULE_INTERVAL;
     };
     // A replica fetches WAL from the archive. It may become the leader at any time.
     match BackupTool::prepare(&context.settings, &backup).await {
-        Ok(_) => succeeded(&retries),
+        Ok(_) => clear_problems(&retries),
         Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the section backup"),
     }
     let mut lease = context.lease.state.clone();
     let leads = lease.wait_for(|lease| lease.leading().is_some());
-    match tokio::time::timeout(PAUSE, leads).await {
+    match tokio::time::timeout(SCHEDULE_INTERVAL, leads).await {
         Ok(Ok(_)) => Duration::ZERO,
-        _ => PAUSE,
+        _ => SCHEDULE_INTERVAL,
     }
 }
 
 /// Does the work of the leader while this node leads. Returns the time until the next look.
-async fn lead(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
+async fn run_as_leader(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
     let (state, retries) = (work.state, work.retries);
     let mut lease = work.context.lease.state.clone();
     let done = tokio::select! {
@@ -368,15 +369,15 @@ async fn lead(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
         // Dropping the work ends its programs.
         _ = lease.wait_for(|lease| lease.leading().is_none()) => {
             // Without this time, a client sees that the work was ended.
-            change(state, |state| state.read_at = None);
+            update_state(state, |state| state.read_at = None);
             Ok(Duration::ZERO)
         }
     };
     let why = done.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
-    change(state, |state| (state.running, state.error) = (None, why.clone()));
+    update_state(state, |state| (state.running, state.error) = (None, why.clone()));
     let pause = match done {
         Ok(pause) => {
-            succeeded(retries);
+            clear_problems(retries);
             pause
         }
         Err(error) => {
@@ -384,14 +385,14 @@ async fn lead(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
             let way_out = "run matriarchctl backup check after the repair";
             if error.is::<DamagedRepository>() {
                 // The result of the verification has its own entry in the list.
-                succeeded(retries);
+                clear_problems(retries);
             } else if error.is::<WrongRepository>() {
                 // Only a person can end this, so it is told before the next try.
                 retries.state(REPOSITORY, Some(why), way_out);
             } else {
                 retries.failed(BACKUP, &why, way_out);
             }
-            AGAIN
+            RETRY_DELAY
         }
     };
     // If another member leads meanwhile, the problems are its own.
@@ -400,13 +401,13 @@ async fn lead(work: LeaderWork<'_>, requested: Option<BackupWork>) -> Duration {
 }
 
 /// Ends what was told about the backups.
-fn succeeded(retries: &Retries) {
+fn clear_problems(retries: &Retries) {
     retries.succeeded(BACKUP);
     retries.succeeded(REPOSITORY);
 }
 
 /// Changes the state, and wakes the main loop to publish it.
-fn change(state: &SharedBackups, change: impl FnOnce(&mut BackupCatalog)) {
+fn update_state(state: &SharedBackups, change: impl FnOnce(&mut BackupCatalog)) {
     state.send_if_modified(|state| {
         let before = BackupCatalog::clone(state);
         change(Arc::make_mut(state));

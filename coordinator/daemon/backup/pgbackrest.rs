@@ -11,9 +11,9 @@ use dcs::{Lsn, SystemId};
 use serde::Deserialize;
 
 use super::repository::{Repositories, newest, other_cluster};
-use super::tool::{CpuPriority, LONG, SHORT};
+use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
 use crate::os::program::{Output, Program, tail};
-use crate::postgres::{ConnectTarget, conninfo, files, off_loop};
+use crate::postgres::{ConnectTarget, conninfo, files, run_blocking};
 use crate::settings::Settings;
 
 /// Status of `info`: the stanza does not exist, or its files are missing.
@@ -128,10 +128,10 @@ impl PgBackRest {
     /// If a file cannot be read or written, or a setting is wrong.
     pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
         let file = config::pgbackrest_file(&settings.paths.data_dir);
-        let (text, credentials) = (text(settings, backup, &file), backup.credentials_file.clone());
+        let (text, credentials) = (settings_text(settings, backup, &file), backup.credentials_file.clone());
         let (to, draft) = (file.clone(), file.with_extension("new"));
         let written = draft.clone();
-        let is_new = off_loop(move || {
+        let is_new = run_blocking(move || {
             let secrets = credentials.map(|path| {
                 let named =
                     |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
@@ -148,7 +148,7 @@ impl PgBackRest {
         if backup.from_replica {
             let (to, any_host) =
                 (file.with_file_name(PASSWORDS), ConnectTarget { host: String::new(), ..settings.local() });
-            off_loop(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
+            run_blocking(move || conninfo::write_pgpass(&to, &[&any_host])).await?;
         }
         let password = settings.node.postgresql.roles.superuser.password.as_ref();
         let password = password.map(|password| password.reveal().to_owned());
@@ -165,7 +165,7 @@ impl PgBackRest {
             let new = Self { file: draft, ..tool.clone() };
             new.check_settings().await?;
             let (from, to) = (new.file, tool.file.clone());
-            off_loop(move || files::rename(&from, &to)).await.context("writing the settings")?;
+            run_blocking(move || files::rename(&from, &to)).await.context("writing the settings")?;
         }
         Ok(tool)
     }
@@ -174,14 +174,14 @@ impl PgBackRest {
     async fn check_settings(&self) -> anyhow::Result<()> {
         let nowhere = format!("--repo1-path={}", self.file.with_file_name("none").display());
         let read = self.command("info").args(["--repo=1", "--repo1-type=posix", "--log-level-stderr=warn"]);
-        let output = read.arg(nowhere).run(SHORT).await?;
-        let ignored = ignored(&format!("{}\n{}", output.text(), output.errors()));
+        let output = read.arg(nowhere).run(SHORT_TIMEOUT).await?;
+        let ignored = ignored_settings(&format!("{}\n{}", output.text(), output.errors()));
         ensure!(
             ignored.is_empty(),
             "backup.options or backup.credentials_file contains {ignored}, so the new settings are not used: \
              correct them with matriarchctl edit-config"
         );
-        succeeded(&output, "reading the section backup")
+        require_success(&output, "reading the section backup")
     }
 
     fn command(&self, command: &str) -> Program {
@@ -204,7 +204,7 @@ impl PgBackRest {
     /// Reads the stanza. `None` if it does not exist.
     async fn read_stanza(&self) -> anyhow::Result<Option<Stanza>> {
         let wait = format!("--io-timeout={IO_TIMEOUT}");
-        let output = self.command("info").args(["--output=json", &wait]).succeed(SHORT).await?;
+        let output = self.command("info").args(["--output=json", &wait]).succeed(SHORT_TIMEOUT).await?;
         let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
             .context("the catalogue of pgBackRest cannot be read")?;
         Ok(stanzas.into_iter().next().filter(|stanza| !MISSING.contains(&stanza.status.code)))
@@ -213,7 +213,7 @@ impl PgBackRest {
     /// Returns the complete backups, oldest first. Creates the stanza if this cluster has never used
     /// the repository. `known` is what the store says about that. Otherwise the volume is not
     /// mounted, and a new stanza would get the WAL that the real archive then lacks.
-    pub(super) async fn catalogue(
+    pub(super) async fn catalog(
         &self,
         known: &anyhow::Result<Repositories>,
         cluster: SystemId,
@@ -225,7 +225,10 @@ impl PgBackRest {
                     anyhow!("{} is empty on this host: mount its volume ({error:#})", self.repository)
                 })?;
                 known.check(&self.repository, None)?;
-                self.command("stanza-create").succeed(SHORT).await.context("preparing the repository")?;
+                self.command("stanza-create")
+                    .succeed(SHORT_TIMEOUT)
+                    .await
+                    .context("preparing the repository")?;
                 let created = self.read_stanza().await?;
                 created.with_context(|| format!("pgBackRest does not show the stanza {}", self.stanza))?
             }
@@ -258,7 +261,7 @@ impl PgBackRest {
     async fn history(&self) -> anyhow::Result<Vec<u64>> {
         let folder = format!("backup/{}/backup.history", self.stanza);
         let list = self.command("repo-ls").args(["--repo=1", "--recurse", "--output=json", &folder]);
-        let listed = list.succeed(SHORT).await.context("listing the history of the backups")?;
+        let listed = list.succeed(SHORT_TIMEOUT).await.context("listing the history of the backups")?;
         let files: BTreeMap<String, ListedFile> = serde_json::from_str(without_warnings(&listed.text()))
             .context("the history of the backups cannot be read")?;
         Ok(files.into_values().filter_map(|file| file.time).collect())
@@ -278,12 +281,12 @@ impl PgBackRest {
             let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
             program = program.args(replica_options(host, files)?).args(login);
         }
-        succeeded(&watched(program, progress).await?, "the backup")
+        require_success(&run_with_progress(program, progress).await?, "the backup")
     }
 
     /// Archives a WAL segment, and waits until it is in the repository.
     pub(super) async fn check(&self) -> anyhow::Result<()> {
-        succeeded(&self.command("check").run(SHORT).await?, "the check of the archive")
+        require_success(&self.command("check").run(SHORT_TIMEOUT).await?, "the check of the archive")
     }
 
     /// Restores a backup into a directory, and its tablespaces into another. Keeps the files of an
@@ -301,14 +304,14 @@ impl PgBackRest {
             // The caller writes the settings of the recovery.
             .args(["--delta", "--target-timeline=current"])
             .arg(format!("--tablespace-map-all={}", tablespaces.display()));
-        succeeded(&watched(program, progress).await?, "the restore")
+        require_success(&run_with_progress(program, progress).await?, "the restore")
     }
 
     /// Returns the names of the WAL segments in the archive.
     pub(super) async fn segments(&self) -> anyhow::Result<BTreeSet<String>> {
         let list = async |path: &str| {
-            let listed = self.command("repo-ls").args(["--repo=1", path]).run(SHORT).await?;
-            succeeded(&listed, "listing the archive")?;
+            let listed = self.command("repo-ls").args(["--repo=1", path]).run(SHORT_TIMEOUT).await?;
+            require_success(&listed, "listing the archive")?;
             let is_name = |line: &&str| !line.contains(' ');
             anyhow::Ok(listed.text().lines().filter(is_name).map(str::to_owned).collect::<Vec<_>>())
         };
@@ -329,11 +332,13 @@ impl PgBackRest {
     /// Reads all files of the repository. Returns the damaged ones.
     pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
         let program = self.command_with("verify", CpuPriority::Lowest);
-        let output =
-            program.args(["--output=text", "--verbose", "--log-level-console=info"]).run(LONG).await?;
-        let found = damages(&output.text());
+        let output = program
+            .args(["--output=text", "--verbose", "--log-level-console=info"])
+            .run(LONG_TIMEOUT)
+            .await?;
+        let found = parse_verify_output(&output.text());
         if found.is_empty() {
-            succeeded(&output, "the verification")?;
+            require_success(&output, "the verification")?;
         }
         Ok(found)
     }
@@ -382,14 +387,14 @@ fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<Strin
 }
 
 /// Runs a backup or a restore. `progress` receives the finished part, in percent.
-async fn watched(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
+async fn run_with_progress(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
     let program = program.args(["--log-level-console=off", "--log-level-stderr=detail"]);
     let heard = |bytes: &[u8]| percent(&String::from_utf8_lossy(bytes)).into_iter().for_each(&mut progress);
-    Ok(program.watch(LONG, heard).await?)
+    Ok(program.watch(LONG_TIMEOUT, heard).await?)
 }
 
 /// Returns what pgBackRest has ignored in its settings.
-fn ignored(errors: &str) -> String {
+fn ignored_settings(errors: &str) -> String {
     let lines = errors.lines().filter_map(|line| Some(line.split_once(IGNORED)?.1));
     lines.collect::<Vec<_>>().join(", ")
 }
@@ -397,10 +402,11 @@ fn ignored(errors: &str) -> String {
 /// Skips the warnings before the JSON. pgBackRest 2.60 prints those about its settings to the standard
 /// output (findings/pgbackrest-warning-in-json.sh).
 fn without_warnings(text: &str) -> &str {
-    text.lines().find(|line| line.starts_with(['[', '{'])).unwrap_or(text)
+    let warnings = text.split_inclusive('\n').take_while(|line| !line.starts_with(['[', '{']));
+    text.get(warnings.map(str::len).sum()..).unwrap_or(text)
 }
 
-fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
+fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
     if output.code == Some(0) {
         return Ok(());
     }
@@ -414,7 +420,7 @@ fn succeeded(output: &Output, what: &str) -> anyhow::Result<()> {
 
 /// Reads the output of `verify`. Its log names each bad file. Its report has a line for each backup and
 /// archive, and below it the number of bad files.
-fn damages(output: &str) -> Vec<String> {
+fn parse_verify_output(output: &str) -> Vec<String> {
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
     let is_bad = |counts: &str| {
         counts.split(", ").any(|count| count.rsplit_once(": ").is_some_and(|(_, number)| number != "0"))
@@ -454,7 +460,7 @@ fn percent(text: &str) -> Option<f64> {
 }
 
 /// Returns the settings. The file of the operator with the keys of the storage is added later.
-fn text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
+fn settings_text(settings: &Settings, backup: &BackupConfig, file: &Path) -> String {
     let folder = file.parent().unwrap_or(file).display();
     let days = backup.retention.as_secs() / 86_400;
     let mut lines =
@@ -507,14 +513,14 @@ mod tests {
             missing: 0, checksum invalid: 0, size invalid: 0, other: 0\n  backup: 20261224-134708F, status: invalid, total \
             files checked: 964, total valid files: 963\n    missing: 0, checksum invalid: 1, size invalid: 0, other: 0\n";
         let named = "backup: 20261224-134708F (missing: 0, checksum invalid: 1, size invalid: 0, other: 0)";
-        assert_eq!(damages(report), [named]);
+        assert_eq!(parse_verify_output(report), [named]);
     }
 
     /// Printed by pgBackRest 2.45.
     #[test]
     fn options_that_are_ignored_are_named() {
         let errors = "WARN: configuration file contains invalid option 'repo1-s3-endpiont'\nWARN: other\n";
-        assert_eq!(ignored(errors), "invalid option 'repo1-s3-endpiont'");
+        assert_eq!(ignored_settings(errors), "invalid option 'repo1-s3-endpiont'");
     }
 
     /// Printed by pgBackRest 2.60.
@@ -523,7 +529,7 @@ mod tests {
         let printed = "P00   WARN: configuration file contains invalid option 'compres-level'\n[]";
         assert_eq!(without_warnings(printed).trim(), "[]");
         assert_eq!(without_warnings("[]"), "[]");
-        assert_eq!(ignored(printed), "invalid option 'compres-level'");
+        assert_eq!(ignored_settings(printed), "invalid option 'compres-level'");
     }
 
     #[test]

@@ -77,7 +77,12 @@ impl Repositories {
     ///
     /// # Errors
     /// If the store does not answer, or this node does not lead any more.
-    pub async fn note(mut self, context: &JobContext, repository: &str, newest: u64) -> anyhow::Result<()> {
+    pub async fn record_newest(
+        mut self,
+        context: &JobContext,
+        repository: &str,
+        newest: u64,
+    ) -> anyhow::Result<()> {
         if self.0.insert(repository.to_owned(), newest) == Some(newest) {
             return Ok(());
         }

@@ -12,19 +12,19 @@ use config::BackupConfig;
 use dcs::Lsn;
 use tokio::sync::{oneshot, watch};
 
-use super::archiver::{PATIENT, value};
+use super::archiver::{PATIENT, query_value};
 use super::repository::Repositories;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
-use super::{SharedBackups, change, now};
-use crate::jobs::point_in_time::{copy as usual_place, note};
+use super::{SharedBackups, now, update_state};
+use crate::jobs::point_in_time::{copy_directory as usual_place, note_file};
 use crate::postgres::query::PostgresSession;
-use crate::postgres::{files, off_loop};
+use crate::postgres::{files, run_blocking};
 use crate::settings::Settings;
 
 /// How long the server runs, at most. Then the copy is removed.
-const LIMIT: Duration = Duration::from_secs(12 * 3600);
+const MAX_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Port in the name of the socket.
 const PORT: u16 = 5432;
 
@@ -62,9 +62,9 @@ impl ServedCopy {
     }
 
     /// Returns the copy that an earlier daemon has left.
-    async fn left(settings: Arc<Settings>, state: SharedBackups) -> Option<Self> {
-        let file = note(&settings);
-        let copy = match off_loop(move || std::fs::read(&file)).await {
+    async fn existing_copy(settings: Arc<Settings>, state: SharedBackups) -> Option<Self> {
+        let file = note_file(&settings);
+        let copy = match run_blocking(move || std::fs::read(&file)).await {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => RestoredCopy { problem: error.to_string(), ..RestoredCopy::default() },
@@ -84,13 +84,13 @@ impl ServedCopy {
             self.restore(order).await?;
             self.serve().await
         };
-        if let Some(ended) = self.until_end(served, end).await {
+        if let Some(ended) = self.serve_until_end(served, end).await {
             self.remove(ended).await;
         }
     }
 
     /// Serves the copy until it ends. Returns `None` if another part takes it.
-    async fn until_end(
+    async fn serve_until_end(
         &self,
         served: impl Future<Output = anyhow::Result<()>>,
         end: oneshot::Receiver<CopyStopped>,
@@ -116,22 +116,24 @@ impl ServedCopy {
         state: SharedBackups,
         end: oneshot::Receiver<CopyStopped>,
     ) {
-        let Some(left) = Self::left(settings, state).await else { return };
+        let Some(left) = Self::existing_copy(settings, state).await else { return };
         let list = |problem: String| {
             let problem = format!("{problem}: run matriarchctl backup discard");
             let copy = RestoredCopy { problem, is_left: true, socket: None, ..left.copy.clone() };
-            change(&left.state, |state| state.copy = Some(copy));
+            update_state(&left.state, |state| state.copy = Some(copy));
         };
         if left.copy.socket.is_none() {
             return list("the daemon ended before this copy was complete".to_owned());
         }
-        change(&left.state, |state| state.copy = Some(RestoredCopy { socket: None, ..left.copy.clone() }));
+        update_state(&left.state, |state| {
+            state.copy = Some(RestoredCopy { socket: None, ..left.copy.clone() })
+        });
         let served = async {
             // The server may have outlived its daemon.
             left.server.stop().await?;
             left.serve().await
         };
-        match left.until_end(served, end).await {
+        match left.serve_until_end(served, end).await {
             Some(Err(error)) => {
                 tracing::error!("the copy of {} cannot be served again: {error:#}", left.copy.target);
                 list(format!("it cannot be served again ({error:#})"));
@@ -143,7 +145,7 @@ impl ServedCopy {
 
     /// Removes the copy of an earlier daemon.
     pub(super) async fn discard(settings: Arc<Settings>, state: SharedBackups) {
-        let left = Self::left(settings.clone(), state.clone()).await;
+        let left = Self::existing_copy(settings.clone(), state.clone()).await;
         left.unwrap_or_else(|| Self::new(settings, state, RestoredCopy::default())).remove(Ok(())).await;
     }
 
@@ -151,8 +153,10 @@ impl ServedCopy {
     async fn remove(&self, served: anyhow::Result<()>) {
         let removed = async {
             self.server.remove().await?;
-            let file = note(&self.settings);
-            off_loop(move || files::remove(&file).map(drop)).await.context("removing the note about the copy")
+            let file = note_file(&self.settings);
+            run_blocking(move || files::remove(&file).map(drop))
+                .await
+                .context("removing the note about the copy")
         };
         let removed = removed.await;
         let is_left = removed.is_err();
@@ -166,16 +170,16 @@ impl ServedCopy {
         }
         let copy =
             problem.map(|problem| RestoredCopy { problem, is_left, socket: None, ..self.copy.clone() });
-        change(&self.state, |state| state.copy = copy);
+        update_state(&self.state, |state| state.copy = copy);
     }
 
     /// Writes what the copy is for the next daemon, and publishes it.
     async fn publish(&self, copy: RestoredCopy) -> anyhow::Result<()> {
-        let (file, text) = (note(&self.settings), serde_json::to_vec(&copy)?);
-        off_loop(move || files::write(&file, &text, 0o600))
+        let (file, text) = (note_file(&self.settings), serde_json::to_vec(&copy)?);
+        run_blocking(move || files::write(&file, &text, 0o600))
             .await
             .context("writing the note about the copy")?;
-        change(&self.state, |state| state.copy = Some(copy));
+        update_state(&self.state, |state| state.copy = Some(copy));
         Ok(())
     }
 
@@ -185,10 +189,10 @@ impl ServedCopy {
         let tool = BackupTool::prepare(settings, &order.backup).await?;
         // The catalogue that the plan has used can be a minute old.
         let unasked: anyhow::Result<Repositories> = Err(anyhow::anyhow!("a restore creates no repository"));
-        let backups = tool.catalogue(&unasked, order.source.system_id).await?;
+        let backups = tool.catalog(&unasked, order.source.system_id).await?;
         let label = &order.plan.backup.label;
         ensure!(backups.iter().any(|entry| entry.label == *label), "the backup {label} is gone: try again");
-        self.server.has_room(settings, scratch::expected_size(settings, &order.plan).await).await?;
+        self.server.check_space(settings, scratch::expected_size(settings, &order.plan).await).await?;
         if self.copy.into.is_none() {
             // A daemon may have ended before it wrote its note.
             self.server.remove().await?;
@@ -209,7 +213,7 @@ impl ServedCopy {
                 self.server.create(&self.settings).await?;
             }
         }
-        match (commit(&self.settings).await, &plan.target) {
+        match (commit_empty_transaction(&self.settings).await, &plan.target) {
             (Ok(end), RecoveryTarget::Lsn(lsn)) if *lsn > end => {
                 bail!("{lsn} is in the future: the latest LSN that works is {end}")
             }
@@ -219,7 +223,9 @@ impl ServedCopy {
             (Err(error), _) => tracing::warn!("the newest WAL may be missing in the copy: {error:#}"),
         }
         let progress = |percent| {
-            change(&self.state, |state| state.copy.iter_mut().for_each(|copy| copy.percent = Some(percent)));
+            update_state(&self.state, |state| {
+                state.copy.iter_mut().for_each(|copy| copy.percent = Some(percent))
+            });
         };
         let command = scratch::restore_command(&self.settings, &backup);
         let (archived, restored) =
@@ -234,7 +240,8 @@ impl ServedCopy {
     async fn serve(&self) -> anyhow::Result<()> {
         // The time counts from the moment at which the copy could be read first.
         let since = if self.copy.socket.is_some() { self.copy.since } else { now() };
-        let server = self.server.run(LIMIT.saturating_sub(Duration::from_secs(now().saturating_sub(since))));
+        let server =
+            self.server.run(MAX_LIFETIME.saturating_sub(Duration::from_secs(now().saturating_sub(since))));
         tokio::pin!(server);
         let address = &self.server.address;
         tokio::select! {
@@ -245,7 +252,7 @@ impl ServedCopy {
                 }
                 bail!("the copy did not reach {target}: {why}")
             }
-            reached = self.server.reached() => {
+            reached = self.server.wait_for_target() => {
                 let (user, copy) = (address.login.user.clone(), self.copy.clone());
                 tracing::info!("a copy of {} can be read: psql -h {} -U {user}", copy.target, address.host);
                 let (socket, reached) = (Some(address.host.clone()), reached.or(copy.reached));
@@ -262,9 +269,9 @@ impl ServedCopy {
 
 /// Commits an empty transaction, because a recovery must see a commit after its target to stop there.
 /// Returns a position before that commit.
-async fn commit(settings: &Settings) -> anyhow::Result<Lsn> {
+async fn commit_empty_transaction(settings: &Settings) -> anyhow::Result<Lsn> {
     let session = PostgresSession::open(&settings.local(), PATIENT).await?;
     session.simple("SET synchronous_commit = local").await?;
-    let end = value(&session, "SELECT pg_current_wal_insert_lsn(), txid_current()").await?;
+    let end = query_value(&session, "SELECT pg_current_wal_insert_lsn(), txid_current()").await?;
     end.parse().ok().context("the answer of Postgres is no LSN")
 }

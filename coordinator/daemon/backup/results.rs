@@ -6,7 +6,7 @@ use api::backups::{BackupVerification, DrillResult};
 use dcs::RecordKey;
 use serde::{Deserialize, Serialize};
 
-use super::{SharedBackups, change};
+use super::{SharedBackups, update_state};
 use crate::jobs::JobContext;
 
 /// The record `matriarch/backup_results`.
@@ -34,7 +34,7 @@ pub(super) async fn synchronize(context: &JobContext, state: &SharedBackups) -> 
         good_drill_at: stored.good_drill_at.max(own.good_drill_at),
     };
     let BackupResults { verified, drill, good_drill_at } = newest.clone();
-    change(state, |state| {
+    update_state(state, |state| {
         (state.verified, state.drill, state.good_drill_at) = (verified, drill, good_drill_at);
     });
     if newest == stored {

@@ -12,20 +12,20 @@ use config::BackupConfig;
 use dcs::{SystemId, Timeline};
 use rustix::process::Signal;
 
-use super::archiver::{PATIENT, value};
+use super::archiver::{PATIENT, query_value};
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 use crate::data_dir::free_space;
 use crate::os::program::{CommandError, Output};
 use crate::postgres::process::{self, FoundProcesses};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, controldata, files, off_loop, promote};
+use crate::postgres::{ConnectTarget, Paths, controldata, files, promote, run_blocking};
 use crate::settings::{Settings, login};
 
 /// Begins the reason if a recovery has replayed all WAL, and has not reached its target.
 pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
 /// Time to wait for processes of the copy to end.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two looks at the recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONF: &str = "matriarch.copy.conf";
@@ -58,10 +58,10 @@ impl ScratchServer {
     }
 
     /// Checks the free space for a copy of about this size, in bytes.
-    pub(super) async fn has_room(&self, settings: &Settings, size: u64) -> anyhow::Result<()> {
+    pub(super) async fn check_space(&self, settings: &Settings, size: u64) -> anyhow::Result<()> {
         let needed = size.saturating_add(settings.postgres.matriarch.min_free_space);
         let at = self.paths.data_dir.clone();
-        let free = off_loop(move || free_space(&at)).await?;
+        let free = run_blocking(move || free_space(&at)).await?;
         ensure!(
             free >= needed,
             "the copy needs {} MB with matriarch.min_free_space, and {} MB are free for {}: nothing was touched. \
@@ -76,7 +76,7 @@ impl ScratchServer {
     /// Creates the directory. It must be new or empty, because it is removed later.
     pub(super) async fn create(&self, settings: &Settings) -> anyhow::Result<()> {
         let (path, live) = (self.paths.data_dir.clone(), settings.paths.data_dir.clone());
-        let created = off_loop(move || {
+        let created = run_blocking(move || {
             let parent = path.parent().unwrap_or(&path).canonicalize()?;
             if parent.starts_with(live.canonicalize()?) {
                 return Err(io::Error::other("it is inside the data directory"));
@@ -118,7 +118,7 @@ impl ScratchServer {
         parameters.push(("restore_command", restore_command));
         parameters.extend(control.limits.iter().map(|(name, value)| (*name, value.to_string())));
         let (conf, paths, own) = (self.conf(&parameters), self.paths.clone(), Timeline(plan.timeline));
-        off_loop(move || {
+        run_blocking(move || {
             files::write(&paths.data_dir.join(CONF), conf.as_bytes(), 0o600)?;
             // The server reads this file last, so its settings would win.
             files::write(&paths.data_dir.join("postgresql.auto.conf"), b"", 0o600)?;
@@ -128,7 +128,7 @@ impl ScratchServer {
             files::write(&paths.recovery_signal(), b"", 0o600)?;
             private_directory(&paths.wal())?;
             // The copy is promoted at its target, to a timeline that no member has used.
-            promote::reserve(&paths, own, source.used)
+            promote::reserve_timelines(&paths, own, source.used)
         })
         .await
         .context("writing the settings of the copy")
@@ -180,7 +180,7 @@ impl ScratchServer {
 
     /// Waits until the server was promoted at the target. Returns the time of the last replayed
     /// commit. The time limit of [`Self::run`] ends the wait.
-    pub(super) async fn reached(&self) -> Option<String> {
+    pub(super) async fn wait_for_target(&self) -> Option<String> {
         let sql = "SELECT NOT pg_is_in_recovery(), pg_last_xact_replay_timestamp()";
         loop {
             if let Ok(session) = PostgresSession::open(&self.address, SessionTimeouts::default()).await
@@ -199,9 +199,9 @@ impl ScratchServer {
         if let FoundProcesses::Running(postmaster) = process::find(&self.paths)? {
             // A regular stop leaves no shared memory.
             postmaster.signal(Signal::INT)?;
-            let _ = tokio::time::timeout(STOP, postmaster.exited()).await;
+            let _ = tokio::time::timeout(STOP_TIMEOUT, postmaster.exited()).await;
         }
-        process::kill_all(&self.paths, STOP).await?;
+        process::kill_all(&self.paths, STOP_TIMEOUT).await?;
         // A killed server leaves these files. The next one may take another process for it.
         let lock = Path::new(&self.address.host).join(format!(".s.PGSQL.{}.lock", self.address.port));
         for left in [self.paths.pid_file(), lock] {
@@ -214,7 +214,7 @@ impl ScratchServer {
     pub(super) async fn remove(&self) -> anyhow::Result<()> {
         self.stop().await?;
         let paths = self.paths.clone();
-        off_loop(move || {
+        run_blocking(move || {
             remove_directory(&paths.beside(".tablespaces"))?;
             remove_directory(&paths.data_dir)
         })
@@ -233,7 +233,9 @@ pub(super) fn restore_command(settings: &Settings, backup: &BackupConfig) -> Str
 pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u64 {
     let sql = "SELECT sum(pg_database_size(oid))::int8 FROM pg_database";
     let present = async {
-        anyhow::Ok(value(&PostgresSession::open(&settings.local(), PATIENT).await?, sql).await?.parse()?)
+        anyhow::Ok(
+            query_value(&PostgresSession::open(&settings.local(), PATIENT).await?, sql).await?.parse()?,
+        )
     };
     let present = present.await.unwrap_or_else(|error| {
         tracing::warn!("the size of the databases is not known, only that of the backup: {error:#}");

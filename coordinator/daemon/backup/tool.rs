@@ -12,13 +12,13 @@ use super::commands::CommandTool;
 use super::pgbackrest::PgBackRest;
 use super::repository::Repositories;
 use crate::os::program::Program;
-use crate::postgres::{Paths, off_loop};
+use crate::postgres::{Paths, run_blocking};
 use crate::settings::Settings;
 
 /// Time limit for reading the catalogue, and for one WAL segment.
-pub(super) const SHORT: Duration = Duration::from_secs(120);
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for a backup, a verification or a restore.
-pub(super) const LONG: Duration = Duration::from_secs(24 * 3600);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// How much CPU time a program gets on a busy host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl BackupTool {
     /// If a file cannot be read or written, or a setting is wrong.
     pub(super) async fn prepare(settings: &Settings, backup: &BackupConfig) -> anyhow::Result<Self> {
         let folder = config::backup_folder(&settings.paths.data_dir);
-        let made = off_loop(move || super::scratch::private_directory(&folder)).await;
+        let made = run_blocking(move || super::scratch::private_directory(&folder)).await;
         made.context("creating the folder for the settings of the backups")?;
         Ok(match &backup.commands {
             Some(commands) => Self::Commands(Box::new(CommandTool::new(settings, backup, commands))),
@@ -63,14 +63,14 @@ impl BackupTool {
     ///
     /// # Errors
     /// If the repository cannot be read, is not the usual one, or belongs to another cluster.
-    pub(super) async fn catalogue(
+    pub(super) async fn catalog(
         &self,
         known: &anyhow::Result<Repositories>,
         cluster: SystemId,
     ) -> anyhow::Result<Vec<BackupEntry>> {
         match self {
-            Self::PgBackRest(tool) => tool.catalogue(known, cluster).await,
-            Self::Commands(tool) => tool.catalogue(known, cluster).await,
+            Self::PgBackRest(tool) => tool.catalog(known, cluster).await,
+            Self::Commands(tool) => tool.catalog(known, cluster).await,
         }
     }
 

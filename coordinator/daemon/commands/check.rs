@@ -20,7 +20,7 @@ use crate::settings::source::ConfigSource;
 /// None. Problems of the configuration are printed.
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let (problems, node) = config::examine(path, config::process_environment());
-    let exposed = config::left_open(path, config::process_environment());
+    let exposed = config::unprotected_settings(path, config::process_environment());
     for found in [&problems, &exposed].into_iter().filter(|found| !found.0.is_empty()) {
         println!("{found}");
     }
@@ -31,7 +31,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
         for (key, address) in settings::ports_in_use(&node) {
             println!("{key}: {address} is in use now: that is well if this node is running");
         }
-        for found in here(node).await {
+        for found in check_host(node).await {
             println!("{found}");
             usable = false;
         }
@@ -80,15 +80,15 @@ fn fencing_time(node: &NodeConfig) -> String {
 }
 
 /// Checks that depend on this machine: files, programs, data.
-async fn here(node: NodeConfig) -> Vec<String> {
+async fn check_host(node: NodeConfig) -> Vec<String> {
     let mut found = Vec::new();
-    let rest = api::server::examine(&api::server::ServerSettings::from(&node.restapi));
+    let rest = api::server::check_settings(&api::server::ServerSettings::from(&node.restapi));
     found.extend(rest.err().map(|error| format!("restapi: {error}")));
     let client = RestClient::new(&ClientSettings::for_peers(&node.ctl));
     found.extend(client.err().map(|error| format!("ctl: {error}")));
     let paths = settings::paths(&node);
     // A missing program was already reported.
-    let installed = parameters::of_programs(&paths).await.unwrap_or_default();
+    let installed = parameters::installed_version(&paths).await.unwrap_or_default();
     found.extend(parameters::version_mismatch(&paths, installed));
     let document = node.first_document();
     let (cluster, _) = ClusterConfig::from_document(&document);
@@ -108,12 +108,14 @@ async fn here(node: NodeConfig) -> Vec<String> {
     let hooks = hooks.into_iter().filter_map(|(key, line)| Some((format!("matriarch.{key}"), line?)));
     found.extend(hooks.filter_map(|(key, line)| operator_command::refusal(&key, line)));
     found.extend(paths::obstacles(&settings.paths, &own.parameters));
-    found.extend(directories(&settings.node).iter().filter_map(|(key, place)| paths::obstacle(key, place)));
+    found.extend(
+        check_directories(&settings.node).iter().filter_map(|(key, place)| paths::obstacle(key, place)),
+    );
     found
 }
 
 /// The directories to which the daemon writes, if the configuration names them.
-fn directories(node: &NodeConfig) -> Vec<(&'static str, &Path)> {
+fn check_directories(node: &NodeConfig) -> Vec<(&'static str, &Path)> {
     let pgpass = node.postgresql.pgpass.parent().map(|folder| ("postgresql.pgpass", folder));
     let log = node.log.dir.as_deref().map(|folder| ("log.dir", folder));
     let store = match &node.store {
@@ -223,7 +225,7 @@ mod tests {
         std::fs::write(&file, GOOD.replace("  parameters:", wrong)).unwrap();
         let (problems, node) = config::examine(Some(&file), std::iter::empty());
         assert!(problems.any_error() && problems.to_string().contains("use_unix_socket"), "{problems}");
-        let found = here(node.unwrap()).await;
+        let found = check_host(node.unwrap()).await;
         assert!(found.iter().any(|found| found.contains("callbacks.on_start")), "{found:?}");
     }
 }

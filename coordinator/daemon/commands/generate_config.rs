@@ -48,7 +48,7 @@ const SETTINGS: &str = "SELECT name, pg_catalog.current_setting(name) FROM pg_ca
 
 /// Writes a configuration for a new node.
 pub fn sample(file: Option<&Path>) -> anyhow::Result<i32> {
-    write(file, &SampleInput { bin_dir: bin_dir(), ..draft()? })
+    write(file, &SampleInput { bin_dir: bin_dir(), ..sample_input()? })
 }
 
 /// Writes a configuration for a running server, found by a connection string or libpq variables.
@@ -72,20 +72,20 @@ pub async fn of_server(file: Option<&Path>, dsn: Option<&str>) -> anyhow::Result
         .collect();
     let place = |name: &str| settings.get(name).map(PathBuf::from).with_context(|| format!("no {name}"));
     let (data_dir, hba, ident) = (place("data_directory")?, place("hba_file")?, place("ident_file")?);
-    let programs = programs(&data_dir)?;
+    let programs = postmaster_bin_dir(&data_dir)?;
     let mut login = target.login.options.clone();
     login.insert("username".to_owned(), target.login.user.clone());
     let server = RunningServer {
-        hba: lines(&hba)?,
-        ident: lines(&ident)?,
+        hba: significant_lines(&hba)?,
+        ident: significant_lines(&ident)?,
         login,
         password: target.login.password.clone(),
         settings,
     };
-    write(file, &SampleInput { bin_dir: Some(programs), server: Some(server), ..draft()? })
+    write(file, &SampleInput { bin_dir: Some(programs), server: Some(server), ..sample_input()? })
 }
 
-fn draft() -> anyhow::Result<SampleInput> {
+fn sample_input() -> anyhow::Result<SampleInput> {
     let (name, host) = own_host();
     Ok(SampleInput { name, host, bin_dir: None, server: None, passwords: None })
 }
@@ -97,7 +97,7 @@ pub fn own_host() -> (String, String) {
     // Other members cannot use a loopback address.
     let useful = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
     let named = found.iter().map(std::net::SocketAddr::ip).filter(useful).min_by_key(IpAddr::is_ipv6);
-    let host = match named.or_else(|| routed().filter(useful)) {
+    let host = match named.or_else(|| outgoing_address().filter(useful)) {
         Some(IpAddr::V6(ip)) => format!("[{ip}]"),
         Some(ip) => ip.to_string(),
         None => name.clone(),
@@ -106,7 +106,7 @@ pub fn own_host() -> (String, String) {
 }
 
 /// The address that this host uses for connections to other networks. Nothing is sent.
-fn routed() -> Option<IpAddr> {
+fn outgoing_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     // 192.0.2.0/24 is reserved for documentation.
     socket.connect("192.0.2.1:9").ok()?;
@@ -156,7 +156,7 @@ fn write(file: Option<&Path>, draft: &SampleInput) -> anyhow::Result<i32> {
 /// Creates random passwords.
 fn passwords() -> anyhow::Result<Passwords> {
     let one = || {
-        let chance = api::identity::chance().context("the system gives no random numbers for passwords")?;
+        let chance = api::identity::random().context("the system gives no random numbers for passwords")?;
         Ok::<_, anyhow::Error>(Secret::new(format!("{chance:032x}")))
     };
     Ok(Passwords { rest: one()?, superuser: one()?, replication: one()? })
@@ -198,7 +198,7 @@ fn words_of_uri(uri: &str) -> anyhow::Result<Conninfo> {
     let mut words = Conninfo::default();
     for option in options.split('&').filter(|option| !option.is_empty()) {
         let (word, value) = option.split_once('=').context("an option of the URL has no value")?;
-        let value = decoded(value).context("an option of the URL has a % that begins no character")?;
+        let value = percent_decode(value).context("an option of the URL has a % that begins no character")?;
         words = words.with(word, &value);
     }
     let host = read.get_hosts().first().map(|host| match host {
@@ -218,7 +218,7 @@ fn words_of_uri(uri: &str) -> anyhow::Result<Conninfo> {
 }
 
 /// Decodes `%XX`. As in libpq, `+` stays.
-fn decoded(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {
@@ -229,7 +229,7 @@ fn decoded(text: &str) -> Option<String> {
 }
 
 /// The directory of the running postmaster's program.
-fn programs(data_dir: &Path) -> anyhow::Result<PathBuf> {
+fn postmaster_bin_dir(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let lock = data_dir.join("postmaster.pid");
     let advice = "run this on the server's host, as its user";
     let text = std::fs::read_to_string(&lock).with_context(|| format!("{}: {advice}", lock.display()))?;
@@ -258,7 +258,7 @@ pub fn bin_dir() -> Option<PathBuf> {
 }
 
 /// The lines of a file without comments and empty lines.
-fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
+fn significant_lines(file: &Path) -> anyhow::Result<Vec<String>> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(lines.map(str::to_owned).collect())

@@ -141,14 +141,14 @@ impl FileOwner {
         Ok(Self { ids: is_root.then(|| (found.uid(), found.gid())) })
     }
 
-    fn give(&self, path: &Path) -> std::io::Result<()> {
+    fn change_owner(&self, path: &Path) -> std::io::Result<()> {
         self.ids.map_or(Ok(()), |(user, group)| chown(path, Some(user), Some(group)))
     }
 
     fn make_dir(&self, dir: &Path) -> anyhow::Result<()> {
         let made = match DirBuilder::new().mode(0o700).create(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(()),
-            made => made.and_then(|()| self.give(dir)),
+            made => made.and_then(|()| self.change_owner(dir)),
         };
         made.with_context(|| format!("{} cannot be created", dir.display()))
     }
@@ -157,7 +157,7 @@ impl FileOwner {
         let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
         new.write_all(text.as_bytes())?;
         new.sync_all()?;
-        self.give(file)
+        self.change_owner(file)
     }
 
     /// Creates the missing password files. Existing ones stay, because all members need the same
@@ -170,10 +170,10 @@ impl FileOwner {
                 continue;
             }
             let chance =
-                api::identity::chance().context("the system gives no random numbers for passwords")?;
+                api::identity::random().context("the system gives no random numbers for passwords")?;
             let written = files::write(&file, format!("{chance:032x}\n").as_bytes(), 0o600);
             written
-                .and_then(|()| self.give(&file))
+                .and_then(|()| self.change_owner(&file))
                 .with_context(|| format!("{} is not written", file.display()))?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::store::StoreConnection;
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let mut config = config::load_witness(path, config::process_environment())
         .map_err(|problems| anyhow::anyhow!("{problems}"))?;
-    config.warnings.extend(config::open_files(path));
+    config.warnings.extend(config::readable_files(path));
     let elsewhere = config.log.dir.is_some();
     let log = log::start(&config.log)?;
     let ended = watch(&config, path).await.or_else(|error| {

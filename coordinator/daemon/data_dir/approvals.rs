@@ -23,9 +23,9 @@ use crate::postgres::Paths;
 use crate::postgres::files::{rename, write};
 
 /// Time limit for approving a request.
-const LASTS: Duration = Duration::from_secs(15 * 60);
+const REQUEST_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// How long deletion protection stays off after a second person approved that.
-pub const HOUR: Duration = Duration::from_secs(60 * 60);
+pub const UNPROTECTED_TIME: Duration = Duration::from_secs(60 * 60);
 /// Number of requests that the file keeps. If there are more, the oldest are removed and can no
 /// longer be approved.
 const KEPT: usize = 100;
@@ -82,7 +82,7 @@ pub fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return Vec::new() };
     let waits = |request: &ApprovalRequest| {
         request.level == ApprovalLevel::TwoPerson
-            && approval::judge(request, None, &now) == Err(ApprovalDenial::Missing)
+            && approval::check_approval(request, None, &now) == Err(ApprovalDenial::Missing)
     };
     kept.into_iter().map(|kept| kept.request).filter(waits).collect()
 }
@@ -118,16 +118,16 @@ fn store(paths: &Paths, mut kept: Vec<StoredApproval>) -> Result<(), DataDirErro
 }
 
 /// Stores a new request. Fails if the request could never be approved.
-pub fn ask(
+pub fn add_request(
     paths: &Paths,
     subject: ApprovalSubject,
     level: ApprovalLevel,
     requester: VerifiedUser,
     reason: String,
 ) -> Result<ApprovalRequest, ApprovalError> {
-    let (now, chance) = (clocks().ok_or(ApprovalError::NoClock)?, api::identity::chance());
+    let (now, chance) = (clocks().ok_or(ApprovalError::NoClock)?, api::identity::random());
     let ticket = chance.ok_or(ApprovalError::NoClock)?;
-    let words = three(api::identity::chance().ok_or(ApprovalError::NoClock)?);
+    let words = three_random_words(api::identity::random().ok_or(ApprovalError::NoClock)?);
     let request = ApprovalRequest {
         ticket,
         subject,
@@ -136,10 +136,10 @@ pub fn ask(
         reason,
         words,
         asked: now,
-        lasts: LASTS,
+        lasts: REQUEST_LIFETIME,
         spent: false,
     };
-    match approval::judge(&request, None, &now) {
+    match approval::check_approval(&request, None, &now) {
         Ok(()) | Err(ApprovalDenial::Missing) => {}
         Err(denial) => return Err(ApprovalError::Denied(denial)),
     }
@@ -151,13 +151,13 @@ pub fn ask(
 }
 
 /// Approves a request. It is saved as used before this returns, so it cannot be used twice.
-pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
+pub fn approve(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalRequest, ApprovalError> {
     let _locked = lock_file();
     let mut kept = load(paths)?;
     let Some(found) = kept.iter_mut().find(|kept| kept.request.ticket == given.ticket) else {
         return Err(ApprovalError::Denied(ApprovalDenial::Forged));
     };
-    approval::judge(&found.request, Some(&given), now).map_err(ApprovalError::Denied)?;
+    approval::check_approval(&found.request, Some(&given), now).map_err(ApprovalError::Denied)?;
     found.request.spent = true;
     found.agreed = Some((given.by, *now));
     let request = found.request.clone();
@@ -167,7 +167,7 @@ pub fn agree(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalReq
 
 /// Returns the newest approval of this action on this object that is still valid: the request, the
 /// person and the time.
-pub fn standing(
+pub fn valid_approval(
     kept: &[StoredApproval],
     deed: ProtectedAction,
     object: &str,
@@ -177,19 +177,19 @@ pub fn standing(
         let request = &kept.request;
         let (by, at) = kept.agreed.as_ref()?;
         let about = request.subject.deed == deed && request.subject.object == object;
-        (about && request.spent && approval::lasts(at, HOUR, now).is_ok())
+        (about && request.spent && approval::check_not_expired(at, UNPROTECTED_TIME, now).is_ok())
             .then(|| (request.clone(), by.clone(), *at))
     })
 }
 
 /// Returns true if deletion protection is on. If the file or the clocks cannot be read, it counts
 /// as on.
-pub fn protects(paths: &Paths, setting: bool) -> bool {
+pub fn is_protected(paths: &Paths, setting: bool) -> bool {
     if !setting {
         return false;
     }
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return true };
-    standing(&kept, ProtectedAction::Unprotect, &data_directory(paths), &now).is_none()
+    valid_approval(&kept, ProtectedAction::Unprotect, &data_directory(paths), &now).is_none()
 }
 
 /// Returns true if two people agreed to move this directory to the quarantine, although it may have
@@ -197,17 +197,17 @@ pub fn protects(paths: &Paths, setting: bool) -> bool {
 /// false.
 pub fn loss_agreed(paths: &Paths) -> bool {
     let (Ok(kept), Some(now)) = (read(paths), clocks()) else { return false };
-    standing(&kept, ProtectedAction::Lose, &data_directory(paths), &now).is_some()
+    valid_approval(&kept, ProtectedAction::Lose, &data_directory(paths), &now).is_some()
 }
 
 /// Names the data directory in a request. The name contains the inode, so a new directory at the
 /// same path is another object.
 pub fn data_directory(paths: &Paths) -> String {
-    named(&paths.data_dir)
+    describe_path(&paths.data_dir)
 }
 
 /// Names a path in a request, with its device and inode.
-pub fn named(path: &std::path::Path) -> String {
+pub fn describe_path(path: &std::path::Path) -> String {
     let found = super::identity(path).map(|(device, inode)| format!("{device}:{inode}"));
     format!("{} ({})", path.display(), found.unwrap_or_else(|_| "nothing there".to_owned()))
 }
@@ -224,7 +224,7 @@ const WORDS: [&str; 64] = [
 ];
 
 /// Returns three random words.
-pub fn three(chance: u128) -> String {
+pub fn three_random_words(chance: u128) -> String {
     let word = |shift: u32| {
         let index = usize::try_from((chance >> shift) % 64).unwrap_or_default();
         WORDS.get(index).copied().unwrap_or_default()
@@ -242,7 +242,7 @@ mod confirm_words_tests {
         sorted.sort_unstable();
         sorted.dedup();
         assert_eq!(sorted.len(), 64);
-        assert_eq!(three(1 + (2 << 6) + (63 << 12)), "anchor apple window");
+        assert_eq!(three_random_words(1 + (2 << 6) + (63 << 12)), "anchor apple window");
     }
 }
 
@@ -278,7 +278,7 @@ mod tests {
 
     fn asked(paths: &Paths) -> ApprovalRequest {
         let alice = person("alice", UserRight::Operate);
-        ask(paths, subject(paths), ApprovalLevel::TwoPerson, alice, "a test".into()).unwrap()
+        add_request(paths, subject(paths), ApprovalLevel::TwoPerson, alice, "a test".into()).unwrap()
     }
 
     fn word(request: &ApprovalRequest) -> Approval {
@@ -301,15 +301,15 @@ mod tests {
     #[test]
     fn two_people_switch_the_protection_off_for_an_hour() {
         let ApprovalFolder { _folder, paths } = place();
-        assert!(!protects(&paths, false) && protects(&paths, true));
+        assert!(!is_protected(&paths, false) && is_protected(&paths, true));
         let request = asked(&paths);
-        assert!(protects(&paths, true), "asking is not enough");
+        assert!(is_protected(&paths, true), "asking is not enough");
         let now = clocks().unwrap();
-        assert!(agree(&paths, word(&request), &now).unwrap().spent);
-        assert!(!protects(&paths, true));
+        assert!(approve(&paths, word(&request), &now).unwrap().spent);
+        assert!(!is_protected(&paths, true));
         let kept = read(&paths).unwrap();
         let object = data_directory(&paths);
-        let off = |now: Clocks| standing(&kept, ProtectedAction::Unprotect, &object, &now).is_some();
+        let off = |now: Clocks| valid_approval(&kept, ProtectedAction::Unprotect, &object, &now).is_some();
         assert!(off(later(now, 3599)) && !off(later(now, 3602)), "it comes back by itself");
         // Setting the clock back does not extend the hour, and a reboot ends it.
         assert!(!off(Clocks { wall: now.wall - 60, ..later(now, 10) }));
@@ -320,7 +320,7 @@ mod tests {
         fs::write(paths.beside(".other"), "").unwrap();
         fs::create_dir(&paths.data_dir).unwrap();
         if data_directory(&paths) != object {
-            assert!(protects(&paths, true));
+            assert!(is_protected(&paths, true));
         }
     }
 
@@ -330,13 +330,13 @@ mod tests {
         let ApprovalFolder { _folder, paths } = place();
         let lose = ApprovalSubject { deed: ProtectedAction::Lose, ..subject(&paths) };
         let alice = person("alice", UserRight::Operate);
-        let request = ask(&paths, lose, ApprovalLevel::TwoPerson, alice, "we looked".into()).unwrap();
+        let request = add_request(&paths, lose, ApprovalLevel::TwoPerson, alice, "we looked".into()).unwrap();
         assert!(!loss_agreed(&paths), "asking is not enough");
         let now = clocks().unwrap();
-        agree(&paths, word(&request), &now).unwrap();
-        assert!(loss_agreed(&paths) && protects(&paths, true));
+        approve(&paths, word(&request), &now).unwrap();
+        assert!(loss_agreed(&paths) && is_protected(&paths, true));
         let (kept, object) = (read(&paths).unwrap(), data_directory(&paths));
-        let stands = |now: Clocks| standing(&kept, ProtectedAction::Lose, &object, &now).is_some();
+        let stands = |now: Clocks| valid_approval(&kept, ProtectedAction::Lose, &object, &now).is_some();
         assert!(stands(later(now, 3599)) && !stands(later(now, 3602)));
         assert!(!stands(Clocks { boot: now.boot ^ 1, ..now }));
         // Create both before removing one, so that they have different inodes.
@@ -352,10 +352,10 @@ mod tests {
         let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
-        agree(&paths, word(&request), &now).unwrap();
+        approve(&paths, word(&request), &now).unwrap();
         // Only the file is kept after a restart.
-        assert_eq!(denial(agree(&paths, word(&request), &now)), ApprovalDenial::Spent);
-        assert_eq!(denial(agree(&paths, word(&request), &later(now, 5))), ApprovalDenial::Spent);
+        assert_eq!(denial(approve(&paths, word(&request), &now)), ApprovalDenial::Spent);
+        assert_eq!(denial(approve(&paths, word(&request), &later(now, 5))), ApprovalDenial::Spent);
     }
 
     #[test]
@@ -365,19 +365,19 @@ mod tests {
         let now = clocks().unwrap();
         let before = fs::read(path(&paths)).unwrap();
         let forged = Approval { ticket: request.ticket ^ 1, ..word(&request) };
-        assert_eq!(denial(agree(&paths, forged, &now)), ApprovalDenial::Forged);
+        assert_eq!(denial(approve(&paths, forged, &now)), ApprovalDenial::Forged);
         let mut other = word(&request);
         other.subject.place = "n2".into();
-        assert_eq!(denial(agree(&paths, other, &now)), ApprovalDenial::OtherSubject);
+        assert_eq!(denial(approve(&paths, other, &now)), ApprovalDenial::OtherSubject);
         let own = Approval { by: person("alice", UserRight::Approve), ..word(&request) };
-        assert_eq!(denial(agree(&paths, own, &now)), ApprovalDenial::Own);
+        assert_eq!(denial(approve(&paths, own, &now)), ApprovalDenial::Own);
         let program = VerifiedUser { automation: true, ..person("robot", UserRight::Approve) };
         assert_eq!(
-            denial(agree(&paths, Approval { by: program, ..word(&request) }, &now)),
+            denial(approve(&paths, Approval { by: program, ..word(&request) }, &now)),
             ApprovalDenial::Automation
         );
         assert_eq!(fs::read(path(&paths)).unwrap(), before);
-        assert!(agree(&paths, word(&request), &now).is_ok());
+        assert!(approve(&paths, word(&request), &now).is_ok());
     }
 
     #[test]
@@ -385,13 +385,13 @@ mod tests {
         let ApprovalFolder { _folder, paths } = place();
         let request = asked(&paths);
         let now = clocks().unwrap();
-        let after = later(now, LASTS.as_secs() + 1);
-        assert_eq!(denial(agree(&paths, word(&request), &after)), ApprovalDenial::Expired);
+        let after = later(now, REQUEST_LIFETIME.as_secs() + 1);
+        assert_eq!(denial(approve(&paths, word(&request), &after)), ApprovalDenial::Expired);
         let back = Clocks { wall: now.wall, ..after };
-        assert_eq!(denial(agree(&paths, word(&request), &back)), ApprovalDenial::Expired);
+        assert_eq!(denial(approve(&paths, word(&request), &back)), ApprovalDenial::Expired);
         let further = Clocks { wall: now.wall - 600, ..after };
-        assert_eq!(denial(agree(&paths, word(&request), &further)), ApprovalDenial::ClockSetBack);
-        assert!(protects(&paths, true));
+        assert_eq!(denial(approve(&paths, word(&request), &further)), ApprovalDenial::ClockSetBack);
+        assert!(is_protected(&paths, true));
     }
 
     #[test]
@@ -401,21 +401,21 @@ mod tests {
         let now = clocks().unwrap();
         let whole = fs::read(path(&paths)).unwrap();
         fs::write(path(&paths), &whole[..whole.len() / 2]).unwrap();
-        assert_eq!(denial(agree(&paths, word(&request), &now)), ApprovalDenial::Forged);
+        assert_eq!(denial(approve(&paths, word(&request), &now)), ApprovalDenial::Forged);
         let aside = fs::read_dir(paths.data_dir.parent().unwrap()).unwrap().flatten();
         let aside: Vec<_> =
             aside.filter(|entry| entry.file_name().to_string_lossy().contains("damaged")).collect();
         assert_eq!(aside.len(), 1, "kept for people to look at, told once");
         assert_eq!(read(&paths).unwrap(), vec![]);
         let request = asked(&paths);
-        assert!(agree(&paths, word(&request), &clocks().unwrap()).is_ok(), "and it goes on");
+        assert!(approve(&paths, word(&request), &clocks().unwrap()).is_ok(), "and it goes on");
     }
 
     #[test]
     fn a_request_that_cannot_be_approved_is_not_stored() {
         let ApprovalFolder { _folder, paths } = place();
         let ask = |by: VerifiedUser, reason: &str| {
-            denial(ask(&paths, subject(&paths), ApprovalLevel::TwoPerson, by, reason.into()))
+            denial(add_request(&paths, subject(&paths), ApprovalLevel::TwoPerson, by, reason.into()))
         };
         let unnamed = VerifiedUser { name: None, ..person("", UserRight::Operate) };
         assert_eq!(ask(unnamed, "why"), ApprovalDenial::UnnamedRequester);

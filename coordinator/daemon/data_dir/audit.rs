@@ -77,7 +77,7 @@ fn write(path: &Path, line: &str) -> io::Result<()> {
 }
 
 /// Creates an audit record with the current time.
-pub fn act(node: &str, act: &str, paths: &Paths) -> AuditEvent {
+pub fn new_event(node: &str, act: &str, paths: &Paths) -> AuditEvent {
     AuditEvent {
         at: jiff::Timestamp::now().to_string(),
         node: node.to_owned(),
@@ -99,7 +99,7 @@ pub fn retire(
     act: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
-    told(
+    with_audit_lines(
         paths,
         act,
         removal_permit,
@@ -113,16 +113,16 @@ pub fn exchange(
     paths: &Paths,
     stopped: Stopped,
     request: RemovalRequest,
-    (beside, complete, floor): (PendingCopy, CompleteDataDir, Lsn),
+    (beside, complete, minimum_lsn): (PendingCopy, CompleteDataDir, Lsn),
     act: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
-    told(
+    with_audit_lines(
         paths,
         act,
         removal_permit,
         |entry: &PathBuf| place(entry),
-        |removal_permit| super::exchange(removal_permit, beside, complete, Some(floor)),
+        |removal_permit| super::exchange(removal_permit, beside, complete, Some(minimum_lsn)),
     )
 }
 
@@ -131,30 +131,30 @@ pub fn restore(
     paths: &Paths,
     stopped: Stopped,
     request: RemovalRequest,
-    (entry, floor): (&Path, Lsn),
+    (entry, minimum_lsn): (&Path, Lsn),
     act: &AuditEvent,
 ) -> Result<PathBuf, DataDirError> {
     let removal_permit = super::removal_permit(paths, stopped, request);
-    told(
+    with_audit_lines(
         paths,
         act,
         removal_permit,
         |entry: &PathBuf| place(entry),
-        |removal_permit| restore::restore(removal_permit, entry, floor),
+        |removal_permit| restore::restore(removal_permit, entry, minimum_lsn),
     )
 }
 
 /// Deletes an entry of the quarantine, and writes the same audit lines. Returns the freed bytes.
 pub fn purge(paths: &Paths, request: purge::PurgeRequest, act: &AuditEvent) -> Result<u64, DataDirError> {
     let freed = |bytes: &u64| format!("{bytes} bytes are free");
-    told(paths, act, purge::removal_permit(paths, request), freed, purge::free)
+    with_audit_lines(paths, act, purge::removal_permit(paths, request), freed, purge::delete)
 }
 
 fn place(entry: &Path) -> String {
     format!("it is in {}", entry.display())
 }
 
-fn told<W, T>(
+fn with_audit_lines<W, T>(
     paths: &Paths,
     act: &AuditEvent,
     removal_permit: Result<W, DataDirError>,
@@ -188,14 +188,18 @@ pub fn complete_interrupted(
         let outcome = format!("{DONE}: {}", place(entry));
         append(
             paths,
-            &AuditEvent { why: "a crash had interrupted it".to_owned(), outcome, ..act(me, RETIRE, paths) },
+            &AuditEvent {
+                why: "a crash had interrupted it".to_owned(),
+                outcome,
+                ..new_event(me, RETIRE, paths)
+            },
         )?;
     }
     Ok(ended)
 }
 
 /// Logs an error at the start of the daemon if the audit log is damaged.
-pub fn complain(paths: &Paths) {
+pub fn warn_if_damaged(paths: &Paths) {
     match read(paths).map(|text| audit::verify(&text, None)) {
         Ok(AuditVerdict { breaks, .. }) => {
             if let Some(first) = breaks.first() {
@@ -216,7 +220,7 @@ mod tests {
     use super::*;
 
     fn of(outcome: &str, paths: &Paths) -> AuditEvent {
-        AuditEvent { outcome: outcome.to_owned(), ..act("n1", RETIRE, paths) }
+        AuditEvent { outcome: outcome.to_owned(), ..new_event("n1", RETIRE, paths) }
     }
 
     #[test]

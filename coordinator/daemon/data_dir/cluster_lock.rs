@@ -10,7 +10,7 @@ use coordinator::data_dir::ClusterLockState;
 use dcs::{Dcs, Moment, StoreSession};
 
 /// Pause before the next attempt if the store cannot be watched.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Result of an attempt to take the lock.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub struct LockAttempt {
 }
 
 impl LockAttempt {
-    /// Waits for the lock, at most for `patience`. After that, returns the name of its holder.
+    /// Waits for the lock, at most for `time_limit`. After that, returns the name of its holder.
     ///
     /// # Errors
     /// Fails if the store does not answer.
@@ -30,9 +30,9 @@ impl LockAttempt {
         ttl: Duration,
         me: &NodeName,
         what: &str,
-        patience: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<Self> {
-        let until = Moment::now() + patience;
+        let until = Moment::now() + time_limit;
         let text = format!("{me}: {what}");
         let asking = "asking the store for the lock for data directories";
         let mut told = false;
@@ -53,7 +53,7 @@ impl LockAttempt {
             let ended = async {
                 if let Err(error) = dcs.wait_for_lock().await {
                     tracing::debug!(%error, "waiting for the cluster-wide lock of another member failed");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             };
             if tokio::time::timeout(Moment::now().until(until), ended).await.is_err() {
@@ -82,7 +82,7 @@ impl LockAttempt {
 
     async fn renew(&self, dcs: &Dcs) -> Infallible {
         let Some(session) = &self.session else { return std::future::pending().await };
-        let mut pace = tokio::time::interval(session.calm());
+        let mut pace = tokio::time::interval(session.renewal_interval());
         loop {
             pace.tick().await;
             if let Err(error) = dcs.renew_session(session).await {
@@ -93,7 +93,7 @@ impl LockAttempt {
     }
 
     /// Releases the lock.
-    pub async fn give_back(self, dcs: &Dcs) {
+    pub async fn release(self, dcs: &Dcs) {
         if let Some(session) = self.session
             && let Err(error) = dcs.close_session(session).await
         {

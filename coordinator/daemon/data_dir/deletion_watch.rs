@@ -21,7 +21,7 @@ use crate::log::CRITICAL;
 use crate::os::timer;
 use crate::postgres::process::Postmaster;
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{Paths, files, off_loop};
+use crate::postgres::{Paths, files, run_blocking};
 
 /// Files that every data directory has. Postgres overwrites them in place and never removes them.
 const FILES: [&str; 2] = ["PG_VERSION", "global/pg_control"];
@@ -39,7 +39,7 @@ struct WatchedServer {
 #[derive(Debug)]
 pub struct DeletionWatch {
     of: watch::Sender<WatchedServer>,
-    pulled: watch::Receiver<u64>,
+    deleted: watch::Receiver<u64>,
     _watch: JoinSet<()>,
 }
 
@@ -49,8 +49,8 @@ impl DeletionWatch {
         let (of, told) = watch::channel(WatchedServer::default());
         let (pull, pulled) = watch::channel(0);
         let mut task = JoinSet::new();
-        task.spawn(stand_guard(paths.clone(), told, pull));
-        Self { of, pulled, _watch: task }
+        task.spawn(watch_files(paths.clone(), told, pull));
+        Self { of, deleted: pulled, _watch: task }
     }
 
     /// Watches the files of this server from now on. If `primary` is `None`, the last known role
@@ -69,20 +69,20 @@ impl DeletionWatch {
 
     /// Returns after a file was deleted or the directory was repaired since the last call.
     pub async fn deleted(&mut self) {
-        if self.pulled.changed().await.is_err() {
+        if self.deleted.changed().await.is_err() {
             // The task ended with its runtime.
             std::future::pending::<()>().await;
         }
     }
 }
 
-async fn stand_guard(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull: watch::Sender<u64>) {
+async fn watch_files(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull: watch::Sender<u64>) {
     // Keep the deleted files open until another server runs on a complete directory.
     let mut evidence = None;
     loop {
         let postmaster = of.borrow_and_update().postmaster.clone();
         if let Some(postmaster) = postmaster {
-            match WatchedFiles::lay(&paths).await {
+            match WatchedFiles::start(&paths).await {
                 Ok((wire, was_marked)) => {
                     drop(evidence.take());
                     if was_marked {
@@ -93,11 +93,11 @@ async fn stand_guard(paths: Paths, mut of: watch::Receiver<WatchedServer>, pull:
                         // Ignore the deletion if the server has stopped: matriarch stops it before
                         // it moves the directory.
                         () = postmaster.exited() => None,
-                        what = wire.pulled() => Some(what),
+                        what = wire.wait_for_deletion() => Some(what),
                     };
                     if let Some(what) = what {
                         let primary = of.borrow().primary;
-                        tell(&paths, &wire, what, primary).await;
+                        report_deletion(&paths, &wire, what, primary).await;
                         evidence = Some(wire);
                         pull.send_modify(|times| *times += 1);
                     }
@@ -125,13 +125,13 @@ struct WatchedFiles {
 impl WatchedFiles {
     /// Starts the watch. Also returns true if the directory was marked as deleted and is complete
     /// again.
-    async fn lay(paths: &Paths) -> io::Result<(Self, bool)> {
+    async fn start(paths: &Paths) -> io::Result<(Self, bool)> {
         let (of, data_dir) = (paths.clone(), paths.data_dir.clone());
         let files = FILES.map(|name| data_dir.join(name));
         let named = files.clone();
         // This may hang on a broken disk. It runs outside of the event loop, so nothing else is
         // blocked.
-        let (open, events, was_marked) = off_loop(move || {
+        let (open, events, was_marked) = run_blocking(move || {
             let [version, control] = &named;
             let open = [File::open(version)?, File::open(control)?];
             let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
@@ -141,7 +141,7 @@ impl WatchedFiles {
                 inotify::add_watch(&events, file, WatchFlags::ATTRIB | WatchFlags::MOVE_SELF)?;
             }
             inotify::add_watch(&events, &data_dir, WatchFlags::MOVE_SELF)?;
-            let was_marked = missing(&named).is_none() && UnfinishedWork::Vanished.clear(&of)?;
+            let was_marked = first_missing_file(&named).is_none() && UnfinishedWork::Vanished.clear(&of)?;
             Ok((open, events, was_marked))
         })
         .await?;
@@ -149,10 +149,10 @@ impl WatchedFiles {
     }
 
     /// Waits until a file is missing, and returns its name.
-    async fn pulled(&self) -> &'static str {
+    async fn wait_for_deletion(&self) -> &'static str {
         loop {
             let named = self.paths.clone();
-            if let Ok(Some(what)) = off_loop(move || Ok(missing(&named))).await {
+            if let Ok(Some(what)) = run_blocking(move || Ok(first_missing_file(&named))).await {
                 return what;
             }
             let Ok(mut ready) = self.events.readable().await else {
@@ -167,7 +167,7 @@ impl WatchedFiles {
 }
 
 /// Returns the first missing file. A file that cannot be examined does not count as missing.
-fn missing(paths: &[PathBuf; 2]) -> Option<&'static str> {
+fn first_missing_file(paths: &[PathBuf; 2]) -> Option<&'static str> {
     let gone = |path: &PathBuf| {
         fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
@@ -175,9 +175,9 @@ fn missing(paths: &[PathBuf; 2]) -> Option<&'static str> {
 }
 
 /// Saves the open files, marks the directory if the server is a primary, and logs an error.
-async fn tell(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: bool) {
+async fn report_deletion(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: bool) {
     let (of, open) = (paths.clone(), Arc::clone(&wire.open));
-    let saved = off_loop(move || save(&of, &open, what, primary)).await;
+    let saved = run_blocking(move || save_open_files(&of, &open, what, primary)).await;
     let saved = match saved {
         Ok(()) => format!(
             "{} and pg_control were saved beside it ({}-*)",
@@ -195,7 +195,7 @@ async fn tell(paths: &Paths, wire: &WatchedFiles, what: &'static str, primary: b
     );
 }
 
-fn save(paths: &Paths, open: &[File; 2], what: &str, primary: bool) -> io::Result<()> {
+fn save_open_files(paths: &Paths, open: &[File; 2], what: &str, primary: bool) -> io::Result<()> {
     if primary {
         let mark = UnfinishedMark { what: what.to_owned(), ..UnfinishedMark::default() };
         UnfinishedWork::Vanished.mark(paths, &mark)?;

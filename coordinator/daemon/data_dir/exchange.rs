@@ -13,8 +13,10 @@ use dcs::Lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::permit::{RemovalPermit, lock};
-use crate::data_dir::quarantine::{PlannedMove, Ticket, forget, make_private, planned, record};
-use crate::data_dir::rename::{exchange as swap, is_mount_point, lasting, rename};
+use crate::data_dir::quarantine::{
+    PlannedMove, Ticket, make_private, plan_move, remove_empty_entry, write_ticket,
+};
+use crate::data_dir::rename::{exchange as swap, is_mount_point, persistent_identity, rename};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, files, test_hooks};
 use crate::postgres::paths::outside_links;
@@ -33,7 +35,8 @@ pub(super) struct ReplacementDir {
     pub(super) system: u64,
     pub(super) inode: u64,
     /// WAL position that the new server must pass before it votes or counts as a copy.
-    pub(super) floor: Option<u64>,
+    #[serde(rename = "floor")]
+    pub(super) minimum_lsn: Option<u64>,
     /// True if the copy is complete and the exchange was allowed. After a crash, an exchange that
     /// has begun is completed.
     pub(super) exchanging: bool,
@@ -63,7 +66,7 @@ pub fn cannot_be_exchanged(paths: &Paths, options: &ToolArguments) -> io::Result
     if !outside_links(&paths.data_dir)?.is_empty() {
         return Ok(Some("it has tablespaces or its WAL outside"));
     }
-    let placed = ["waldir", "tablespace-mapping"].iter().any(|option| options.give(option));
+    let placed = ["waldir", "tablespace-mapping"].iter().any(|option| options.contains(option));
     Ok(placed.then_some("postgresql.basebackup places parts of the copy elsewhere"))
 }
 
@@ -86,18 +89,19 @@ pub fn prepare(
     for directory in [quarantine, &quarantine.join(INCOMING), &path, &entry] {
         make_private(directory)?;
     }
-    let (system, inode) = lasting(&path).map_err(files("examining", &path))?;
-    let renewal = ReplacementDir { incoming: path.clone(), system, inode, floor: None, exchanging: false };
+    let (system, inode) = persistent_identity(&path).map_err(files("examining", &path))?;
+    let renewal =
+        ReplacementDir { incoming: path.clone(), system, inode, minimum_lsn: None, exchanging: false };
     let ticket = Ticket {
         at: now.to_string(),
         why: why.to_owned(),
         evidence: String::new(),
         system_id: None,
-        moves: vec![planned(&paths.data_dir, &entry.join("data"))?],
+        moves: vec![plan_move(&paths.data_dir, &entry.join("data"))?],
         renewal: Some(renewal),
         ..Ticket::default()
     };
-    record(&entry, &ticket)?;
+    write_ticket(&entry, &ticket)?;
     reached("ticket");
     Ok(PendingCopy { entry, ticket, path })
 }
@@ -108,26 +112,29 @@ pub fn exchange(
     removal_permit: RemovalPermit,
     beside: PendingCopy,
     complete: CompleteDataDir,
-    floor: Option<Lsn>,
+    minimum_lsn: Option<Lsn>,
 ) -> Result<PathBuf, DataDirError> {
     let PendingCopy { entry, mut ticket, path } = beside;
     let made = ticket.renewal.as_ref().map(|renewal| (renewal.system, renewal.inode));
-    if complete.directory() != path || lasting(&path).ok() != made || removal_permit.evidence.copy.is_none() {
+    if complete.directory() != path
+        || persistent_identity(&path).ok() != made
+        || removal_permit.evidence.copy.is_none()
+    {
         return Err(DataDirError::NotOurs { path });
     }
     drop(complete);
-    removal_permit.still_holds()?;
+    removal_permit.check_again()?;
     reached("warrant");
     ticket.evidence = format!("{:?}", removal_permit.evidence);
     ticket.system_id = removal_permit.evidence.directory.system_id.map(|id| id.to_string());
     // Record the directory that was checked now. Another one may have stood there when the copy
     // began.
-    ticket.moves = vec![planned(&removal_permit.paths.data_dir, &entry.join("data"))?];
+    ticket.moves = vec![plan_move(&removal_permit.paths.data_dir, &entry.join("data"))?];
     if let Some(renewal) = &mut ticket.renewal {
-        renewal.floor = floor.map(|floor| floor.0);
+        renewal.minimum_lsn = minimum_lsn.map(|minimum_lsn| minimum_lsn.0);
         renewal.exchanging = true;
     }
-    record(&entry, &ticket)?;
+    write_ticket(&entry, &ticket)?;
     reached("journal");
     perform(&entry, &mut ticket, &removal_permit.paths)?;
     test_hooks::forget(&entry)?;
@@ -140,8 +147,8 @@ pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result
     let (Some(renewal), Some(old)) = (incoming(ticket), ticket.moves.first().cloned()) else {
         return Ok(false);
     };
-    let there = lasting(&old.from).ok();
-    let moved = there.is_none() && lasting(&old.to).ok() == Some(id(&old));
+    let there = persistent_identity(&old.from).ok();
+    let moved = there.is_none() && persistent_identity(&old.to).ok() == Some(id(&old));
     if renewal.exchanging && (there == Some((renewal.system, renewal.inode)) || moved) {
         perform(entry, ticket, paths)?;
         return Ok(true);
@@ -149,7 +156,7 @@ pub(super) fn resume(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Result
     // The exchange had not begun, and its evidence is outdated. Keep an entry that comes from the
     // quarantine.
     match ticket.restoration {
-        Some(_) => forget(entry)?,
+        Some(_) => remove_empty_entry(entry)?,
         None => discard(entry, &renewal)?,
     }
     Ok(false)
@@ -171,36 +178,40 @@ pub(super) fn perform(entry: &Path, ticket: &mut Ticket, paths: &Paths) -> Resul
     };
     let failed = |path: &Path| files("exchanging the data directory", path.to_owned());
     let copy = Some((new.system, new.inode));
-    if lasting(&old.from).ok() == Some(id(&old))
+    if persistent_identity(&old.from).ok() == Some(id(&old))
         && !swap(&new.incoming, &old.from).map_err(failed(&old.from))?
     {
         rename(&old.from, &old.to).map_err(failed(&old.from))?;
         reached("moved");
     }
-    if lasting(&old.from).is_err() && lasting(&new.incoming).ok() == copy {
+    if persistent_identity(&old.from).is_err() && persistent_identity(&new.incoming).ok() == copy {
         rename(&new.incoming, &old.from).map_err(failed(&old.from))?;
     }
     reached("exchanged");
-    if lasting(&new.incoming).ok() == Some(id(&old)) {
+    if persistent_identity(&new.incoming).ok() == Some(id(&old)) {
         rename(&new.incoming, &old.to).map_err(failed(&old.to))?;
     }
     reached("aside");
-    if lasting(&old.from).ok() != copy || lasting(&old.to).ok() != Some(id(&old)) {
+    if persistent_identity(&old.from).ok() != copy || persistent_identity(&old.to).ok() != Some(id(&old)) {
         return Err(DataDirError::NotOurs { path: old.from });
     }
-    mark(paths, new.floor, ticket.restoration.is_some())?;
+    mark_as_replaced(paths, new.minimum_lsn, ticket.restoration.is_some())?;
     reached("marked");
     if let (Some(_), Some(emptied)) = (&ticket.restoration, new.incoming.parent()) {
-        forget(emptied)?;
+        remove_empty_entry(emptied)?;
     }
     ticket.done = true;
-    record(entry, ticket)
+    write_ticket(entry, ticket)
 }
 
 /// Leaves a mark beside the data directory that it was replaced.
-pub(super) fn mark(paths: &Paths, floor: Option<u64>, restored: bool) -> Result<(), DataDirError> {
+pub(super) fn mark_as_replaced(
+    paths: &Paths,
+    minimum_lsn: Option<u64>,
+    restored: bool,
+) -> Result<(), DataDirError> {
     let what = "another directory, until it has passed the position of the one before".to_owned();
-    let mark = UnfinishedMark { what, floor, done: true, restored, log: None };
+    let mark = UnfinishedMark { what, minimum_lsn, done: true, restored, log: None };
     let marked =
         UnfinishedWork::Rewind.mark(paths, &mark).and_then(|()| UnfinishedWork::Bootstrap.clear(paths));
     marked.map(drop).map_err(files("marking", &paths.data_dir))
@@ -210,22 +221,22 @@ pub(super) fn mark(paths: &Paths, floor: Option<u64>, restored: bool) -> Result<
 /// that another directory with the same name is not removed.
 fn discard(entry: &Path, renewal: &ReplacementDir) -> Result<(), DataDirError> {
     let path = &renewal.incoming;
-    let doomed = path.with_extension("unfinished");
-    let ours = |at: &Path| lasting(at).ok() == Some((renewal.system, renewal.inode));
-    if lasting(path).is_ok() {
+    let to_delete = path.with_extension("unfinished");
+    let ours = |at: &Path| persistent_identity(at).ok() == Some((renewal.system, renewal.inode));
+    if persistent_identity(path).is_ok() {
         if !ours(path) {
             return Err(DataDirError::NotOurs { path: path.clone() });
         }
-        rename(path, &doomed).map_err(files("giving up", path))?;
-        if !ours(&doomed) {
-            rename(&doomed, path).map_err(files("putting back", path))?;
+        rename(path, &to_delete).map_err(files("giving up", path))?;
+        if !ours(&to_delete) {
+            rename(&to_delete, path).map_err(files("putting back", path))?;
             return Err(DataDirError::NotOurs { path: path.clone() });
         }
     }
-    if ours(&doomed) {
-        remove_unfinished(&doomed).map_err(files("removing the unfinished", &doomed))?;
+    if ours(&to_delete) {
+        remove_unfinished(&to_delete).map_err(files("removing the unfinished", &to_delete))?;
     }
-    forget(entry)
+    remove_empty_entry(entry)
 }
 
 #[allow(
@@ -255,8 +266,8 @@ mod tests {
 
     fn plan(beside: &mut PendingCopy) {
         let renewal = beside.ticket.renewal.as_mut().unwrap();
-        (renewal.exchanging, renewal.floor) = (true, Some(77));
-        record(&beside.entry, &beside.ticket).unwrap();
+        (renewal.exchanging, renewal.minimum_lsn) = (true, Some(77));
+        write_ticket(&beside.entry, &beside.ticket).unwrap();
     }
 
     fn stands(paths: &Paths) -> String {
@@ -269,7 +280,7 @@ mod tests {
         assert_eq!(stands(paths), "new");
         assert_eq!(fs::read_to_string(beside.entry.join("data/PG_VERSION")).unwrap(), "old");
         let mark = UnfinishedWork::Rewind.read(paths).unwrap().unwrap();
-        assert_eq!((mark.floor, mark.done), (Some(77), true));
+        assert_eq!((mark.minimum_lsn, mark.done), (Some(77), true));
         // A second run finds nothing to do.
         assert!(complete_interrupted(&quarantine, paths).unwrap().is_empty());
         assert!(!beside.path.exists());

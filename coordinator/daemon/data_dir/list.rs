@@ -40,7 +40,7 @@ pub fn list(quarantine: &Path) -> Result<Vec<QuarantineEntry>, DataDirError> {
         if is_place && fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none()) {
             continue;
         }
-        found.push(look(&entry.path(), &entry.file_name().to_string_lossy()));
+        found.push(read_entry(&entry.path(), &entry.file_name().to_string_lossy()));
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(found)
@@ -67,7 +67,7 @@ pub fn sizes(
     Ok(sizes)
 }
 
-fn look(path: &Path, name: &str) -> QuarantineEntry {
+fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
     let is_folder = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
     let has_data = is_folder(&path.join("data"));
     let summary = fs::read_to_string(path.join("summary")).ok();
@@ -121,7 +121,11 @@ fn look(path: &Path, name: &str) -> QuarantineEntry {
             found("unfinished", Some(problem), ticket)
         }
         Ok(ticket) if is_folder(&path.join(wal_backup::PART)) => found("fork", None, ticket),
-        Ok(ticket) if outside(&ticket, path).next().is_some() && !has_data && name.ends_with("-outside") => {
+        Ok(ticket)
+            if outside_directories(&ticket, path).next().is_some()
+                && !has_data
+                && name.ends_with("-outside") =>
+        {
             found("outside", None, ticket)
         }
         Ok(ticket) if !has_data => found(
@@ -135,7 +139,7 @@ fn look(path: &Path, name: &str) -> QuarantineEntry {
 }
 
 /// Directories of an entry that were renamed where they lay: WAL and tablespaces.
-fn outside<'a>(ticket: &'a Map<String, Value>, entry: &Path) -> impl Iterator<Item = &'a Path> {
+fn outside_directories<'a>(ticket: &'a Map<String, Value>, entry: &Path) -> impl Iterator<Item = &'a Path> {
     let moves = ticket.get("moves").and_then(Value::as_array).into_iter().flatten();
     let places = moves.filter_map(|step| Some(Path::new(step.get("to")?.as_str()?)));
     places.filter(move |place| !place.starts_with(entry) && place.is_dir())
@@ -163,7 +167,8 @@ impl QuarantineEntry {
         let data = path.join("data");
         let device = |path: &Path| fs::symlink_metadata(path).ok().map(|found| found.dev());
         let is_apart = self.has_data && device(&data) != device(&path);
-        let places = is_apart.then_some(data.as_path()).into_iter().chain(outside(&self.ticket, &path));
+        let places =
+            is_apart.then_some(data.as_path()).into_iter().chain(outside_directories(&self.ticket, &path));
         let (mut bytes, mut number) = (0, 0);
         for place in std::iter::once(path.as_path()).chain(places) {
             let found = size(place).map_err(files("reading", place))?;

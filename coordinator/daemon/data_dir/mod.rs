@@ -25,16 +25,16 @@ pub(crate) mod tests;
 
 pub use cluster_lock::LockAttempt;
 pub use exchange::{PendingCopy, cannot_be_exchanged, exchange, prepare};
-pub use new_copy::{NewDataDir, discard_leftovers, install, is_empty, make_room};
+pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
 pub use outside::free_places;
 pub use permit::{
     RemovalRequest, RequiredSpace, check_without_stopping, may_repair, note_restored_backup,
     note_tested_backup, removal_permit, untested_backup,
 };
-pub use quarantine::{admit, complete_interrupted, retire};
+pub use quarantine::{add_unused_copy, complete_interrupted, retire};
 pub use rename::{can_exchange, free_space, identity, same_file_system};
 pub use test_hooks::reached;
-pub use wal_backup::{WalBackup, out_of_reach, resume, saved_wal};
+pub use wal_backup::{WalBackup, out_of_reach, resume, save};
 
 use std::io;
 use std::path::PathBuf;

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::data_dir::rename::{identity, is_noted, is_top, rename, rename_contents};
+use crate::data_dir::rename::{identity, is_file_system_root, is_noted, rename, rename_contents};
 use crate::data_dir::{DataDirError, files, outside};
 use crate::postgres::process::ProcessError;
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
@@ -43,7 +43,7 @@ impl NewDataDir {
 /// Notes the inode of the directory that we created, after the outside directories that it uses.
 fn write_note(path: &Path, places: &str) -> io::Result<()> {
     let (_, inode) = identity(path)?;
-    crate::postgres::files::write(&note(path), format!("{places}{inode}\n").as_bytes(), 0o600)
+    crate::postgres::files::write(&note_file(path), format!("{places}{inode}\n").as_bytes(), 0o600)
 }
 
 /// Returns true if this name in a data directory is our new directory or the note beside it.
@@ -61,7 +61,7 @@ pub fn is_empty(paths: &Paths) -> io::Result<bool> {
         let entry = entry?;
         let name = entry.file_name();
         let is_nothing = name == "lost+found" || name == ".gitkeep" || name == TEMPORARY;
-        if !is_nothing && !is_ours(&name) && !paths::is_one(&entry) {
+        if !is_nothing && !is_ours(&name) && !paths::is_runtime_file(&entry) {
             return Ok(false);
         }
     }
@@ -69,21 +69,21 @@ pub fn is_empty(paths: &Paths) -> io::Result<bool> {
 }
 
 /// The two paths where a new directory may have been started: beside the data directory or in it.
-fn places(paths: &Paths) -> [PathBuf; 2] {
+fn possible_paths(paths: &Paths) -> [PathBuf; 2] {
     [paths.beside(".incoming"), paths.data_dir.join(INSIDE)]
 }
 
 fn place(paths: &Paths) -> PathBuf {
-    let [beside, inside] = places(paths);
+    let [beside, inside] = possible_paths(paths);
     let holds_something = || fs::read_dir(&paths.data_dir).is_ok_and(|mut all| all.next().is_some());
     // Keep the existing directory if it is a subvolume or a link, or if a killed server left files
     // in it.
-    let stays = is_top(&paths.data_dir) || paths.data_dir.is_symlink() || holds_something();
+    let stays = is_file_system_root(&paths.data_dir) || paths.data_dir.is_symlink() || holds_something();
     if stays { inside } else { beside }
 }
 
 /// Path of the note that says which directory we created.
-fn note(place: &Path) -> PathBuf {
+fn note_file(place: &Path) -> PathBuf {
     let mut name = place.as_os_str().to_owned();
     name.push(".made-by-matriarch");
     PathBuf::from(name)
@@ -91,7 +91,7 @@ fn note(place: &Path) -> PathBuf {
 
 /// Creates an empty directory to work in. First removes what our own interrupted work left. Fails
 /// if the data directory is not empty.
-pub fn make_room(paths: &Paths) -> Result<NewDataDir, DataDirError> {
+pub fn create_empty(paths: &Paths) -> Result<NewDataDir, DataDirError> {
     if !is_empty(paths).map_err(files("reading", &paths.data_dir))? {
         return Err(DataDirError::Occupied { path: paths.data_dir.clone() });
     }
@@ -112,7 +112,7 @@ pub fn make_room(paths: &Paths) -> Result<NewDataDir, DataDirError> {
 /// Removes what our own interrupted initdb or clone left. Fails if another directory is at that
 /// path.
 pub fn discard_leftovers(paths: &Paths) -> Result<(), DataDirError> {
-    places(paths).iter().try_for_each(|path| discard(paths, path))
+    possible_paths(paths).iter().try_for_each(|path| discard(paths, path))
 }
 
 fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
@@ -121,7 +121,7 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(files("examining", path)(error)),
     };
-    if !is_noted(&note(path), found) {
+    if !is_noted(&note_file(path), found) {
         return Err(DataDirError::NotOurs { path: path.to_owned() });
     }
     let mut there = paths.clone();
@@ -144,13 +144,13 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
 )]
 fn remove_unfinished(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(path)?;
-    crate::postgres::files::remove(&note(path)).map(drop)
+    crate::postgres::files::remove(&note_file(path)).map(drop)
 }
 
 /// Returns the directories outside of an unfinished one that it filled: the noted ones and the
 /// target of `pg_wal` (`waldir`). `initdb` and `pg_basebackup` link only to an empty directory.
 fn places_outside(path: &Path) -> Vec<PathBuf> {
-    let noted = fs::read_to_string(note(path)).unwrap_or_default();
+    let noted = fs::read_to_string(note_file(path)).unwrap_or_default();
     let places = noted.lines().map(PathBuf::from).filter(|place| place.is_absolute());
     places.chain(fs::read_link(path.join("pg_wal"))).collect()
 }
@@ -185,11 +185,11 @@ pub fn install(paths: &Paths, incoming: NewDataDir, complete: CompleteDataDir) -
                 UnfinishedWork::Bootstrap.clear(paths)?;
             }
             remove_empty(&path)?;
-            crate::postgres::files::remove(&note(&path)).map(drop)
+            crate::postgres::files::remove(&note_file(&path)).map(drop)
         } else {
             remove_empty(&paths.data_dir)?;
             rename(&path, &paths.data_dir)?;
-            crate::postgres::files::remove(&note(&path)).map(drop)
+            crate::postgres::files::remove(&note_file(&path)).map(drop)
         }
     };
     exchange().map_err(files("putting the new directory in place of", &paths.data_dir))

@@ -6,10 +6,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::data_dir::quarantine::{Ticket, make_private, planned, record};
+use crate::data_dir::quarantine::{Ticket, make_private, plan_move, write_ticket};
 use crate::data_dir::rename::{is_mount_point, rename};
 use crate::data_dir::{DataDirError, files};
-use crate::postgres::paths::{beside, outside_links, users};
+use crate::postgres::paths::{beside, data_dirs_using, outside_links};
 use crate::postgres::process::ProcessError;
 use crate::postgres::{FoundProcesses, Paths, process};
 
@@ -18,7 +18,7 @@ pub(super) fn is_used_by_others(paths: &Paths, place: &Path) -> bool {
     let leads_there = |user: &PathBuf| {
         outside_links(user).map_or(user.exists(), |places| places.iter().any(|used| used == place))
     };
-    users(place).iter().filter(|user| **user != paths.data_dir).any(leads_there)
+    data_dirs_using(place).iter().filter(|user| **user != paths.data_dir).any(leads_there)
 }
 
 /// Empties these places for a new data directory: moves aside what the lost one left. Returns the
@@ -34,7 +34,7 @@ pub fn free_places(
     let is_taken = |place: &&PathBuf| fs::read_dir(place).is_ok_and(|mut all| all.next().is_some());
     let mut moved = Vec::new();
     for place in places.iter().filter(is_taken) {
-        let was_ours = users(place).contains(&paths.data_dir) && !is_used_by_others(paths, place);
+        let was_ours = data_dirs_using(place).contains(&paths.data_dir) && !is_used_by_others(paths, place);
         if !was_ours || is_mount_point(place) {
             return Err(DataDirError::InTheWay { path: place.clone() });
         }
@@ -50,7 +50,7 @@ fn move_aside(quarantine: &Path, place: &Path) -> Result<PathBuf, DataDirError> 
     let now = jiff::Timestamp::now();
     let label = format!("{}-outside", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let (entry, aside) = (quarantine.join(&label), beside(place, &format!(".retired-{label}")));
-    let step = planned(place, &aside)?;
+    let step = plan_move(place, &aside)?;
     rename(place, &aside).map_err(files("moving aside", place))?;
     make_private(quarantine)?;
     make_private(&entry)?;
@@ -61,7 +61,7 @@ fn move_aside(quarantine: &Path, place: &Path) -> Result<PathBuf, DataDirError> 
         done: true,
         ..Ticket::default()
     };
-    record(&entry, &ticket)?;
+    write_ticket(&entry, &ticket)?;
     Ok(aside)
 }
 
@@ -82,7 +82,7 @@ pub(super) fn empty(place: &Path) -> io::Result<()> {
         let is_part = name == "archive_status" || name == "summaries" || name.starts_with("PG_");
         match entry.file_type()?.is_dir() {
             true if is_part => fs::remove_dir_all(entry.path())?,
-            false if is_log(&name) => fs::remove_file(entry.path())?,
+            false if is_wal_file(&name) => fs::remove_file(entry.path())?,
             _ => {}
         }
     }
@@ -91,7 +91,7 @@ pub(super) fn empty(place: &Path) -> io::Result<()> {
 
 /// Returns true for WAL files: `000000010000000000000003` (or `.partial`), `00000002.history`,
 /// `xlogtemp.4711`.
-fn is_log(name: &str) -> bool {
+fn is_wal_file(name: &str) -> bool {
     let (number, kind) = name.split_once('.').unwrap_or((name, ""));
     let is_hex = number.bytes().all(|byte| byte.is_ascii_hexdigit());
     match kind {
@@ -106,7 +106,7 @@ mod tests {
 
     use super::*;
     use crate::data_dir::tests::directory;
-    use crate::data_dir::{list, make_room};
+    use crate::data_dir::{create_empty, list};
     use crate::postgres::paths::{NOTE, note_places};
 
     /// Creates a data directory with WAL and a tablespace elsewhere, writes the notes, and then
@@ -163,7 +163,7 @@ mod tests {
     fn parts_of_an_unfinished_copy_go_with_it() {
         let dir = tempfile::tempdir().unwrap();
         let (paths, space) = (Paths::new(dir.path().join("pg")), dir.path().join("space"));
-        make_room(&paths).unwrap().reserve(std::slice::from_ref(&space)).unwrap();
+        create_empty(&paths).unwrap().reserve(std::slice::from_ref(&space)).unwrap();
         fs::create_dir_all(space.join("PG_15_202209061/5")).unwrap();
         fs::write(space.join("letter"), "dear").unwrap();
         crate::data_dir::discard_leftovers(&paths).unwrap();

@@ -19,7 +19,7 @@ use fencing::test_faults::Safety;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::rename::{free_space, identity, is_mount_point, lasting, same_file_system};
+use crate::data_dir::rename::{free_space, identity, is_mount_point, persistent_identity, same_file_system};
 use crate::data_dir::{DataDirError, LockAttempt};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::files::write;
@@ -150,14 +150,14 @@ pub fn removal_permit(
     let lock = lock(&paths.data_dir);
     let seen = (stopped.data_dir() == paths.data_dir).then(|| stopped.seen());
     drop(stopped);
-    let evidence = gather(paths, &request, seen, lock.is_some());
-    judged(&evidence)?;
+    let evidence = collect_evidence(paths, &request, seen, lock.is_some());
+    check(&evidence)?;
     Ok(RemovalPermit { paths: paths.clone(), until: evidence.now + LIFETIME, request, evidence, _lock: lock })
 }
 
 /// Checks whether a permit would be granted, without stopping the server.
 pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDirError> {
-    let mut evidence = gather(paths, request, None, true);
+    let mut evidence = collect_evidence(paths, request, None, true);
     evidence.usage =
         DataDirUsage { nobody_seen: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
     // The cluster-wide lock is only taken for the removal itself.
@@ -166,7 +166,7 @@ pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result
         is_ours: true,
         until: evidence.now + LIFETIME,
     });
-    judged(&evidence)
+    check(&evidence)
 }
 
 /// Checks whether `pg_rewind` may overwrite data that only this directory has. That data is copied
@@ -175,12 +175,12 @@ pub fn may_repair(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDir
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::judge_repair(&gather(paths, request, None, true)).map_err(DataDirError::Refused)
+    judgement::check_repair(&collect_evidence(paths, request, None, true)).map_err(DataDirError::Refused)
 }
 
 impl RemovalPermit {
     /// Collects and checks the local evidence again, immediately before the move.
-    pub(super) fn still_holds(&self) -> Result<(), DataDirError> {
+    pub(super) fn check_again(&self) -> Result<(), DataDirError> {
         if Moment::now() > self.until {
             return Err(DataDirError::Expired { path: self.paths.data_dir.clone() });
         }
@@ -188,27 +188,32 @@ impl RemovalPermit {
             FoundProcesses::Nothing(stopped) => Some(stopped.seen()),
             _ => None,
         };
-        let mut now = gather(&self.paths, &self.request, seen, self._lock.is_some());
+        let mut now = collect_evidence(&self.paths, &self.request, seen, self._lock.is_some());
         // It must still be the same directory.
         now.directory.identity_when_decided = self.evidence.directory.identity;
-        judged(&now)
+        check(&now)
     }
 }
 
-fn judged(evidence: &Evidence) -> Result<(), DataDirError> {
+fn check(evidence: &Evidence) -> Result<(), DataDirError> {
     if test_faults::lacks(Safety::Proofs) {
         return Ok(());
     }
-    judgement::judge(evidence).map_err(DataDirError::Refused)
+    judgement::check_removal(evidence).map_err(DataDirError::Refused)
 }
 
-fn gather(paths: &Paths, request: &RemovalRequest, nobody_seen: Option<Moment>, locked: bool) -> Evidence {
+fn collect_evidence(
+    paths: &Paths,
+    request: &RemovalRequest,
+    nobody_seen: Option<Moment>,
+    locked: bool,
+) -> Evidence {
     let at = Moment::now();
     let directory = DataDirEvidence {
         at,
         path: paths.data_dir.display().to_string(),
         kind: kind(&paths.data_dir),
-        precious: is_precious(&paths.data_dir),
+        precious: is_system_directory(&paths.data_dir),
         identity_when_decided: request.identity_when_decided,
         identity: identity(&paths.data_dir).ok(),
         has_version: fs::read_to_string(paths.data_dir.join("PG_VERSION"))
@@ -222,7 +227,7 @@ fn gather(paths: &Paths, request: &RemovalRequest, nobody_seen: Option<Moment>, 
     };
     let pid_file_alive = PidFile::read(&paths.pid_file()).is_some()
         && !matches!(process::find(paths), Ok(FoundProcesses::Nothing(_)));
-    let room = request.space.and_then(|space| room(&request.quarantine, space));
+    let room = request.space.and_then(|space| space_evidence(&request.quarantine, space));
     Evidence {
         now: Moment::now(),
         directory,
@@ -237,7 +242,7 @@ fn gather(paths: &Paths, request: &RemovalRequest, nobody_seen: Option<Moment>, 
     }
 }
 
-fn room(quarantine: &Path, space: RequiredSpace) -> Option<SpaceEvidence> {
+fn space_evidence(quarantine: &Path, space: RequiredSpace) -> Option<SpaceEvidence> {
     let at = Moment::now();
     let free = free_space(quarantine).ok()?;
     Some(SpaceEvidence { at, free, needed: space.needed, reserve: space.reserve })
@@ -256,7 +261,7 @@ fn kind(path: &Path) -> PathKind {
 }
 
 /// Returns true for system directories such as `/`, `/var` or a home directory.
-fn is_precious(path: &Path) -> bool {
+fn is_system_directory(path: &Path) -> bool {
     let depth = path.components().count();
     let home = std::env::var_os("HOME").is_some_and(|home| Path::new(&home) == path);
     let under_home = path.parent() == Some(Path::new("/home"));
@@ -286,7 +291,8 @@ fn unknown_names(paths: &Paths, named: &[OsString]) -> Vec<String> {
             || named.contains(name)
             || super::new_copy::is_ours(name)
     };
-    let unknown = entries.iter().filter(|entry| !is_known(&entry.file_name()) && !paths::is_one(entry));
+    let unknown =
+        entries.iter().filter(|entry| !is_known(&entry.file_name()) && !paths::is_runtime_file(entry));
     unknown.take(5).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
@@ -348,15 +354,16 @@ fn record(paths: &Paths, trials: &RestoreTests) -> io::Result<()> {
 /// Fails if a file cannot be read or written.
 pub fn note_restored_backup(paths: &Paths, control: &ControlFile) -> io::Result<()> {
     let label = fs::read_to_string(paths.data_dir.join("backup_label")).ok();
-    let (timeline, position) = label.as_deref().and_then(begun).unwrap_or((control.timeline, control.redo));
+    let (timeline, position) =
+        label.as_deref().and_then(backup_start).unwrap_or((control.timeline, control.redo));
     let trial = RestoreTest { system_id: control.system_id.0, timeline: timeline.0, position: position.0 };
-    record(paths, &RestoreTests { open: Some((lasting(&paths.data_dir)?, trial)), ..read(paths) })
+    record(paths, &RestoreTests { open: Some((persistent_identity(&paths.data_dir)?, trial)), ..read(paths) })
 }
 
 /// Returns the system identifier of the restored server that must still stream, if there is one.
 pub fn untested_backup(paths: &Paths) -> Option<SystemId> {
     let (directory, trial) = read(paths).open?;
-    (lasting(&paths.data_dir).ok()? == directory).then_some(SystemId(trial.system_id))
+    (persistent_identity(&paths.data_dir).ok()? == directory).then_some(SystemId(trial.system_id))
 }
 
 /// Notes that the restored server streams or is the leader: the backup passed the test.
@@ -379,7 +386,7 @@ pub(super) fn evidence(paths: &Paths) -> Option<BackupCopy> {
 
 /// Reads the start of a backup from its label: `START WAL LOCATION: 0/2000028 (file …)` and, since
 /// PostgreSQL 11, `START TIMELINE: 1`.
-fn begun(label: &str) -> Option<(Timeline, Lsn)> {
+fn backup_start(label: &str) -> Option<(Timeline, Lsn)> {
     let word = |key: &str| label.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next());
     let timeline = word("START TIMELINE:")?.parse().ok()?;
     Some((Timeline(timeline), word("START WAL LOCATION:")?.parse().ok()?))
@@ -394,15 +401,15 @@ mod tests {
     fn a_label_says_where_its_backup_began() {
         let label = "START WAL LOCATION: 0/2000028 (file 000000030000000000000002)\nCHECKPOINT LOCATION: 0/2000060\n\
                      START TIMELINE: 3\n";
-        assert_eq!(begun(label), Some((Timeline(3), Lsn(0x200_0028))));
-        assert_eq!(begun("START WAL LOCATION: 0/2000028 (file x)\n"), None);
+        assert_eq!(backup_start(label), Some((Timeline(3), Lsn(0x200_0028))));
+        assert_eq!(backup_start("START WAL LOCATION: 0/2000028 (file x)\n"), None);
     }
 
     #[test]
     fn a_backup_counts_once_its_server_has_streamed() {
         let (_dir, paths) = directory();
         let trial = |position| RestoreTest { system_id: 7, timeline: 3, position };
-        let tried = |position| Some((lasting(&paths.data_dir).unwrap(), trial(position)));
+        let tried = |position| Some((persistent_identity(&paths.data_dir).unwrap(), trial(position)));
         record(&paths, &RestoreTests { passed: None, open: tried(5) }).unwrap();
         assert!(untested_backup(&paths) == Some(SystemId(7)) && evidence(&paths).is_none());
         note_tested_backup(&paths).unwrap();

@@ -15,8 +15,8 @@ use dcs::Moment;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::permit::{DirectoryLock, lock};
-use crate::data_dir::quarantine::{Ticket, forget, record};
-use crate::data_dir::rename::{identity, lasting, rename};
+use crate::data_dir::quarantine::{Ticket, remove_empty_entry, write_ticket};
+use crate::data_dir::rename::{identity, persistent_identity, rename};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, LockAttempt, files, list, permit, rename, wal_backup};
 use crate::postgres::process::FoundProcesses;
@@ -75,26 +75,26 @@ pub struct PurgePermit {
 }
 
 /// Returns the data directory of an entry.
-pub fn data(entry: &Path) -> PathBuf {
+pub fn data_directory(entry: &Path) -> PathBuf {
     entry.join("data")
 }
 
 /// Returns the content of an entry: a data directory or saved WAL.
-pub fn held(entry: &Path) -> PathBuf {
+pub fn content(entry: &Path) -> PathBuf {
     let log = entry.join(wal_backup::PART);
-    if log.is_dir() { log } else { data(entry) }
+    if log.is_dir() { log } else { data_directory(entry) }
 }
 
 /// Returns the WAL directory of an entry. If `pg_wal` is a link, the ticket has its new path.
 /// `None` if the ticket does not contain it.
-pub fn log(entry: &Path) -> Option<PathBuf> {
-    let log = held(entry).join("pg_wal");
+pub fn wal_directory(entry: &Path) -> Option<PathBuf> {
+    let log = content(entry).join("pg_wal");
     let Ok(place) = fs::read_link(&log) else { return Some(log) };
     read(entry)?.moves.into_iter().find(|step| step.from == place).map(|step| step.to)
 }
 
 /// Name of the data directory while it is deleted. It shows that the data is incomplete.
-fn half(entry: &Path) -> PathBuf {
+fn deleting_name(entry: &Path) -> PathBuf {
     entry.join("half-freed")
 }
 
@@ -120,32 +120,32 @@ pub fn replaced(quarantine: &Path) -> Result<Vec<String>, DataDirError> {
 /// Collects fresh evidence and creates a permit if the entry may be deleted.
 pub fn removal_permit(paths: &Paths, request: PurgeRequest) -> Result<PurgePermit, DataDirError> {
     let held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
-    let evidence = gather(paths, &request);
-    judgement::judge_purge(&evidence).map_err(DataDirError::Kept)?;
+    let evidence = collect_evidence(paths, &request);
+    judgement::check_purge(&evidence).map_err(DataDirError::Kept)?;
     let ticket = read(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::NotWhole))?;
     Ok(PurgePermit { paths: paths.clone(), until: evidence.now + LIFETIME, request, ticket, _lock: held })
 }
 
 /// Returns which approval the deletion needs.
-pub fn weigh(
+pub fn required_approval(
     paths: &Paths,
     request: &PurgeRequest,
 ) -> Result<judgement::approval::ApprovalLevel, DataDirError> {
     let _held = lock(&request.entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
-    judgement::weigh(&gather(paths, request)).map_err(DataDirError::Kept)
+    judgement::required_approval(&collect_evidence(paths, request)).map_err(DataDirError::Kept)
 }
 
 /// Deletes the entry. This cannot be undone. Returns the freed bytes.
-pub fn free(removal_permit: PurgePermit) -> Result<u64, DataDirError> {
+pub fn delete(removal_permit: PurgePermit) -> Result<u64, DataDirError> {
     let PurgePermit { paths, request, mut ticket, until, _lock } = removal_permit;
     if Moment::now() > until {
         return Err(DataDirError::Expired { path: request.entry });
     }
     // Check the local evidence again, immediately before the deletion.
-    judgement::judge_purge(&gather(&paths, &request)).map_err(DataDirError::Kept)?;
+    judgement::check_purge(&collect_evidence(&paths, &request)).map_err(DataDirError::Kept)?;
     reached("purge-warrant");
-    ticket.doomed = places(&request.entry, &ticket).map_err(files("examining", &request.entry))?;
-    record(&request.entry, &ticket)?;
+    ticket.to_delete = directories(&request.entry, &ticket).map_err(files("examining", &request.entry))?;
+    write_ticket(&request.entry, &ticket)?;
     reached("purge-journal");
     finish(&request.entry, &ticket)
 }
@@ -156,10 +156,10 @@ pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<DataDirError>) {
     let (mut gone, mut failed) = (Vec::new(), Vec::new());
     let Ok(entries) = fs::read_dir(quarantine) else { return (gone, failed) };
     for entry in entries.flatten().map(|entry| entry.path()) {
-        let Some(ticket) = read(&entry).filter(|ticket| !ticket.doomed.is_empty()) else { continue };
+        let Some(ticket) = read(&entry).filter(|ticket| !ticket.to_delete.is_empty()) else { continue };
         // Another task that deletes this entry holds the lock.
         let Some(_held) = lock(&entry) else { continue };
-        match as_it_lies(&entry, ticket).and_then(|ticket| finish(&entry, &ticket)) {
+        match state_on_disk(&entry, ticket).and_then(|ticket| finish(&entry, &ticket)) {
             Ok(_) => gone.push(entry),
             Err(error) => failed.push(error),
         }
@@ -169,12 +169,13 @@ pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<DataDirError>) {
 
 /// If the entry was not complete, reads the inodes again: a snapshot driver may have created
 /// another directory there.
-fn as_it_lies(entry: &Path, mut ticket: Ticket) -> Result<Ticket, DataDirError> {
+fn state_on_disk(entry: &Path, mut ticket: Ticket) -> Result<Ticket, DataDirError> {
     if ticket.moves.is_empty() {
-        for place in &mut ticket.doomed {
-            (place.system, place.inode) = lasting(&place.path).unwrap_or((place.system, place.inode));
+        for place in &mut ticket.to_delete {
+            (place.system, place.inode) =
+                persistent_identity(&place.path).unwrap_or((place.system, place.inode));
         }
-        record(entry, &ticket)?;
+        write_ticket(entry, &ticket)?;
     }
     Ok(ticket)
 }
@@ -184,7 +185,7 @@ pub(super) fn read(entry: &Path) -> Option<Ticket> {
 }
 
 /// Returns the state of an entry with this content, and its ticket.
-pub(super) fn look(
+pub(super) fn read_entry(
     paths: &Paths,
     entry: &Path,
     data: &Path,
@@ -193,25 +194,25 @@ pub(super) fn look(
     let at = Moment::now();
     let there = Paths { data_dir: data.to_owned(), ..paths.clone() };
     let ticket = read(entry);
-    let places = ticket.as_ref().and_then(|ticket| places(entry, ticket).ok());
+    let places = ticket.as_ref().and_then(|ticket| directories(entry, ticket).ok());
     let on_one_device = |place: &ToDelete| matches!(rename::is_on_one_device(&place.path), Ok(true));
     let found = PurgeEntry {
         at,
-        is_whole: ticket.as_ref().is_some_and(|ticket| ticket.done && ticket.doomed.is_empty())
+        is_whole: ticket.as_ref().is_some_and(|ticket| ticket.done && ticket.to_delete.is_empty())
             && places.as_ref().is_some_and(|places| places.first().is_some_and(|first| first.path == data)),
         identity_when_decided,
         identity: identity(data).ok(),
         system_id: controldata::head(data).map(|head| head.system_id),
         is_idle: matches!(process::find(&there), Ok(FoundProcesses::Nothing(_)))
             && lock(data).is_some()
-            && !is_awaited(paths, entry),
+            && !is_needed_by_rewind(paths, entry),
         is_on_one_device: places.is_some_and(|places| places.iter().all(on_one_device)),
     };
     (found, ticket)
 }
 
 /// Returns true if an interrupted rewind still needs the WAL of this entry.
-fn is_awaited(paths: &Paths, entry: &Path) -> bool {
+fn is_needed_by_rewind(paths: &Paths, entry: &Path) -> bool {
     let waits = |mark: Option<UnfinishedMark>| {
         mark.is_some_and(|mark| {
             !mark.done && mark.log.is_some_and(|log| log.file_name() == entry.file_name())
@@ -221,8 +222,9 @@ fn is_awaited(paths: &Paths, entry: &Path) -> bool {
 }
 
 /// Collects the local evidence and adds the evidence of the request.
-fn gather(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
-    let (entry, ticket) = look(paths, &request.entry, &held(&request.entry), request.identity_when_decided);
+fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
+    let (entry, ticket) =
+        read_entry(paths, &request.entry, &content(&request.entry), request.identity_when_decided);
     let leave = match request.leave {
         PurgeAuthorization::Age { retention, .. } => {
             let kept = ticket.and_then(|ticket| age(&ticket));
@@ -254,17 +256,18 @@ fn age(ticket: &Ticket) -> Option<Duration> {
 
 /// Returns the directories of the entry: first its data, then tablespaces and WAL outside of its
 /// folder.
-fn places(entry: &Path, ticket: &Ticket) -> io::Result<Vec<ToDelete>> {
+fn directories(entry: &Path, ticket: &Ticket) -> io::Result<Vec<ToDelete>> {
     let mut places = Vec::new();
     for step in &ticket.moves {
-        let (system, inode) = match lasting(&step.to) {
+        let (system, inode) = match persistent_identity(&step.to) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
         // The inode may differ only for the data of a mount point, whose content was moved to a new
         // directory.
-        let ours = (system, inode) == (step.system, step.inode) || (step.contents && step.to == data(entry));
+        let ours = (system, inode) == (step.system, step.inode)
+            || (step.contents && step.to == data_directory(entry));
         if !ours {
             return Err(io::Error::other(format!("{} is not what was moved there", step.to.display())));
         }
@@ -279,20 +282,20 @@ fn finish(entry: &Path, ticket: &Ticket) -> Result<u64, DataDirError> {
     if let Some(snapshot) = &ticket.snapshot {
         snapshot.release()?;
     }
-    let half = half(entry);
+    let half = deleting_name(entry);
     let mut bytes = 0;
-    for place in &ticket.doomed {
+    for place in &ticket.to_delete {
         let id = (place.system, place.inode);
         let is_within = place.path.starts_with(entry);
         let path = if is_within { &half } else { &place.path };
-        if is_within && lasting(&place.path).ok() == Some(id) {
+        if is_within && persistent_identity(&place.path).ok() == Some(id) {
             rename(&place.path, &half).map_err(files("setting aside", &place.path))?;
             reached("purge-renamed");
         }
         bytes += rename::remove_tree(path, id).map_err(files("freeing", path))?;
     }
     reached("purge-freed");
-    forget(entry)?;
+    remove_empty_entry(entry)?;
     Ok(bytes)
 }
 
@@ -337,7 +340,7 @@ mod tests {
         let known = retirement(paths);
         PurgeRequest {
             entry: entry.to_owned(),
-            identity_when_decided: identity(&data(entry)).ok(),
+            identity_when_decided: identity(&data_directory(entry)).ok(),
             leadership: known.leadership,
             content: known.content,
             members: vec![member("n1"), member("n2")],
@@ -363,7 +366,7 @@ mod tests {
     fn a_permitted_purge_deletes_all_parts_of_the_entry() {
         let (dir, paths, entry) = retired();
         assert_eq!((kind(&paths), moved_space(dir.path())), (vec!["retired"], 1));
-        let freed = free(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
+        let freed = delete(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(freed > 50_000, "{freed}");
         assert!(!entry.exists() && moved_space(dir.path()) == 0 && kind(&paths).is_empty());
         assert_eq!(fs::read(dir.path().join("space/dear")).unwrap(), b"in use", "links are not followed");
@@ -399,7 +402,7 @@ mod tests {
         assert!(older_than(&quarantine, Duration::from_secs(60)).unwrap().is_empty());
         assert_eq!(older_than(&quarantine, Duration::ZERO).unwrap().len(), 1);
         // Another task reads or changes the entry.
-        let held = lock(&data(&entry));
+        let held = lock(&data_directory(&entry));
         assert_eq!(refused(asked()), PurgeObstacle::InUse);
         drop(held.unwrap());
         let awaited = UnfinishedMark { log: Some(entry.clone()), ..UnfinishedMark::default() };
@@ -412,7 +415,7 @@ mod tests {
         rename(space, &space.with_extension("mine")).unwrap();
         fs::create_dir(space).unwrap();
         assert_eq!(refused(asked()), PurgeObstacle::NotWhole);
-        assert!(data(&entry).join("PG_VERSION").exists() && kind(&paths) == ["retired"]);
+        assert!(data_directory(&entry).join("PG_VERSION").exists() && kind(&paths) == ["retired"]);
     }
 
     /// Tests each state in which a crash can leave the disk after the ticket marks the entry for
@@ -422,24 +425,25 @@ mod tests {
         type Step = fn(&Path, &[ToDelete]);
         let steps: [Step; 4] = [
             |_, _| {},
-            |entry, _| rename(&data(entry), &half(entry)).unwrap(),
+            |entry, _| rename(&data_directory(entry), &deleting_name(entry)).unwrap(),
             |entry, _| {
-                rename(&data(entry), &half(entry)).unwrap();
-                fs::remove_file(half(entry).join("PG_VERSION")).unwrap();
+                rename(&data_directory(entry), &deleting_name(entry)).unwrap();
+                fs::remove_file(deleting_name(entry).join("PG_VERSION")).unwrap();
             },
-            |entry, doomed| {
-                rename(&data(entry), &half(entry)).unwrap();
-                rename::remove_tree(&half(entry), (doomed[0].system, doomed[0].inode)).unwrap();
+            |entry, to_delete| {
+                rename(&data_directory(entry), &deleting_name(entry)).unwrap();
+                rename::remove_tree(&deleting_name(entry), (to_delete[0].system, to_delete[0].inode))
+                    .unwrap();
             },
         ];
         for (number, step) in steps.into_iter().enumerate() {
             let (dir, paths, entry) = retired();
             let quarantine = paths.beside(".quarantine");
-            assert!(resume(&quarantine).0.is_empty() && data(&entry).exists(), "nothing was begun");
+            assert!(resume(&quarantine).0.is_empty() && data_directory(&entry).exists(), "nothing was begun");
             let mut ticket = read(&entry).unwrap();
-            ticket.doomed = places(&entry, &ticket).unwrap();
-            record(&entry, &ticket).unwrap();
-            step(&entry, &ticket.doomed);
+            ticket.to_delete = directories(&entry, &ticket).unwrap();
+            write_ticket(&entry, &ticket).unwrap();
+            step(&entry, &ticket.to_delete);
             assert_eq!(kind(&paths), ["purging"], "step {number}");
             let again = removal_permit(&paths, request(&paths, &entry)).unwrap_err();
             assert!(matches!(again, DataDirError::Kept(PurgeObstacle::NotWhole)), "{again}");
@@ -458,11 +462,11 @@ mod tests {
     fn another_number_of_the_file_system_makes_no_other_directory() {
         let (dir, paths, entry) = retired();
         let ticket = entry.join("ticket.json");
-        let (system, _) = lasting(&entry).unwrap();
+        let (system, _) = persistent_identity(&entry).unwrap();
         let text = fs::read_to_string(&ticket).unwrap();
         assert!(text.matches(&system.to_string()).count() >= 3, "{text}");
         fs::write(&ticket, text.replace(&system.to_string(), "7777777")).unwrap();
-        free(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
+        delete(removal_permit(&paths, request(&paths, &entry)).unwrap()).unwrap();
         assert!(!entry.exists() && moved_space(dir.path()) == 0);
     }
 }

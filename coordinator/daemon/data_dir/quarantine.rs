@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::exchange::ReplacementDir;
 use crate::data_dir::permit::{DirectoryLock, RemovalPermit, lock};
 use crate::data_dir::purge::ToDelete;
-use crate::data_dir::rename::{is_mount_point, lasting, rename, rename_contents};
+use crate::data_dir::rename::{is_mount_point, persistent_identity, rename, rename_contents};
 use crate::data_dir::restore::PutBack;
 use crate::data_dir::snapshot::DataDirSnapshot;
 use crate::data_dir::{DataDirError, exchange, files, rename, restore, snapshot, test_hooks, wal_backup};
@@ -65,8 +65,8 @@ pub(super) struct Ticket {
     pub(super) snapshot: Option<DataDirSnapshot>,
     /// The directories that are being deleted. If this is not empty, the entry can no longer be
     /// restored.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) doomed: Vec<ToDelete>,
+    #[serde(rename = "doomed", default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) to_delete: Vec<ToDelete>,
     /// True if all moves are done.
     pub(super) done: bool,
 }
@@ -76,12 +76,12 @@ impl Ticket {
     /// reboot, updates it in the ticket.
     pub(super) fn of(entry: &Path, text: &[u8]) -> serde_json::Result<Self> {
         let mut ticket: Self = serde_json::from_slice(text)?;
-        let (then, now) = (ticket.home, lasting(entry).map_or(ticket.home, |(system, _)| system));
+        let (then, now) = (ticket.home, persistent_identity(entry).map_or(ticket.home, |(system, _)| system));
         let back = ticket.put_back.iter_mut().flat_map(|back| &mut back.moves);
         let moves = ticket.moves.iter_mut().chain(back).map(|step| &mut step.system);
         let renewals = ticket.renewal.iter_mut().chain(&mut ticket.restoration).map(|new| &mut new.system);
-        let doomed = ticket.doomed.iter_mut().map(|place| &mut place.system);
-        for system in moves.chain(renewals).chain(doomed).filter(|system| **system == then) {
+        let to_delete = ticket.to_delete.iter_mut().map(|place| &mut place.system);
+        for system in moves.chain(renewals).chain(to_delete).filter(|system| **system == then) {
             *system = now;
         }
         Ok(ticket)
@@ -103,7 +103,7 @@ pub(super) struct PlannedMove {
 /// restored.
 #[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
 pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError> {
-    removal_permit.still_holds()?;
+    removal_permit.check_again()?;
     let data_dir = &removal_permit.paths.data_dir;
     let quarantine = &removal_permit.request.quarantine;
     let now = jiff::Timestamp::now();
@@ -114,7 +114,7 @@ pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError
     );
     let label = label.to_lowercase();
     let entry = quarantine.join(&label);
-    let moves = planned_aside(data_dir, &entry)?;
+    let moves = plan_moves_to_entry(data_dir, &entry)?;
     make_private(quarantine)?;
     make_private(&entry)?;
     let mut ticket = Ticket {
@@ -125,7 +125,7 @@ pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError
         moves,
         ..Ticket::default()
     };
-    record(&entry, &ticket)?;
+    write_ticket(&entry, &ticket)?;
     perform(&entry, &mut ticket, quarantine)?;
     test_hooks::forget(&entry)?;
     Ok(PlaceIsFree { entry })
@@ -133,7 +133,7 @@ pub fn retire(removal_permit: RemovalPermit) -> Result<PlaceIsFree, DataDirError
 
 /// Moves a data directory that never served clients into the quarantine, so that it can replace the
 /// one in use. Returns the new entry.
-pub fn admit(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, DataDirError> {
+pub fn add_unused_copy(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, DataDirError> {
     let now = jiff::Timestamp::now();
     let label = format!("{}-pointintime", now.strftime("%Y%m%dT%H%M%S%.3fZ")).to_lowercase();
     let entry = quarantine.join(label);
@@ -143,10 +143,10 @@ pub fn admit(quarantine: &Path, data: &Path, why: &str) -> Result<PathBuf, DataD
         at: now.to_string(),
         why: format!("{ADMITTED}: {why}"),
         system_id: controldata::head(data).map(|head| head.system_id.to_string()),
-        moves: vec![planned(data, &entry.join("data"))?],
+        moves: vec![plan_move(data, &entry.join("data"))?],
         ..Ticket::default()
     };
-    record(&entry, &ticket)?;
+    write_ticket(&entry, &ticket)?;
     test_hooks::reached("admitted");
     perform(&entry, &mut ticket, quarantine)?;
     Ok(entry)
@@ -172,7 +172,7 @@ pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<Path
             // A restored copy has either moved here, or it stays where it was.
             match entry.path().join("data").exists() {
                 true => perform(&entry.path(), &mut ticket, quarantine)?,
-                false => forget(&entry.path())?,
+                false => remove_empty_entry(&entry.path())?,
             }
             continue;
         }
@@ -198,21 +198,21 @@ pub fn complete_interrupted(quarantine: &Path, paths: &Paths) -> Result<Vec<Path
         } else {
             // With another data directory there, the move would seem to have begun, and the WAL and
             // tablespaces of the new one would be moved away.
-            restore::leave(&entry.path())?;
+            restore::remove_entry(&entry.path())?;
         }
     }
     Ok(completed)
 }
 
 fn perform(entry: &Path, ticket: &mut Ticket, quarantine: &Path) -> Result<(), DataDirError> {
-    go(&ticket.moves, quarantine)?;
+    do_pending_moves(&ticket.moves, quarantine)?;
     ticket.done = true;
-    record(entry, ticket)
+    write_ticket(entry, ticket)
 }
 
 /// Does the moves that are not done yet.
-pub(super) fn go(moves: &[PlannedMove], quarantine: &Path) -> Result<(), DataDirError> {
-    for step in moves.iter().filter(|step| is_due(step)) {
+pub(super) fn do_pending_moves(moves: &[PlannedMove], quarantine: &Path) -> Result<(), DataDirError> {
+    for step in moves.iter().filter(|step| is_pending(step)) {
         if step.contents {
             make_private(&step.to)?;
             // The quarantine may be in this directory. It stays.
@@ -229,15 +229,15 @@ pub(super) fn go(moves: &[PlannedMove], quarantine: &Path) -> Result<(), DataDir
 
 /// Returns true if a move is not done yet. Of the content of a mount point, `PG_VERSION` is moved
 /// last. If it was moved, the mount point can have a new data directory, which must stay.
-fn is_due(step: &PlannedMove) -> bool {
+fn is_pending(step: &PlannedMove) -> bool {
     match step.contents {
         true => !step.to.join("PG_VERSION").exists(),
         false => is_in_place(step),
     }
 }
 
-pub(super) fn planned(from: &Path, to: &Path) -> Result<PlannedMove, DataDirError> {
-    let (system, inode) = lasting(from).map_err(files("examining", from))?;
+pub(super) fn plan_move(from: &Path, to: &Path) -> Result<PlannedMove, DataDirError> {
+    let (system, inode) = persistent_identity(from).map_err(files("examining", from))?;
     Ok(PlannedMove {
         from: from.to_owned(),
         to: to.to_owned(),
@@ -249,8 +249,8 @@ pub(super) fn planned(from: &Path, to: &Path) -> Result<PlannedMove, DataDirErro
 
 /// Plans the moves of a data directory to `<entry>/data`. Parts that lie elsewhere are renamed
 /// where they are.
-pub(super) fn planned_aside(data_dir: &Path, entry: &Path) -> Result<Vec<PlannedMove>, DataDirError> {
-    let mut moves = vec![planned(data_dir, &entry.join("data"))?];
+pub(super) fn plan_moves_to_entry(data_dir: &Path, entry: &Path) -> Result<Vec<PlannedMove>, DataDirError> {
+    let mut moves = vec![plan_move(data_dir, &entry.join("data"))?];
     for target in outside_links(data_dir).map_err(files("reading the links of", data_dir))? {
         if is_mount_point(&target) {
             return Err(DataDirError::Files {
@@ -262,13 +262,13 @@ pub(super) fn planned_aside(data_dir: &Path, entry: &Path) -> Result<Vec<Planned
         let mut aside = target.clone().into_os_string();
         aside.push(".retired-");
         aside.push(entry.file_name().unwrap_or_default());
-        moves.push(planned(&target, Path::new(&aside))?);
+        moves.push(plan_move(&target, Path::new(&aside))?);
     }
     Ok(moves)
 }
 
 pub(super) fn is_in_place(step: &PlannedMove) -> bool {
-    lasting(&step.from).is_ok_and(|found| found == (step.system, step.inode))
+    persistent_identity(&step.from).is_ok_and(|found| found == (step.system, step.inode))
 }
 
 /// Returns true if a move has begun. For a mount point, checks whether the target has content.
@@ -279,16 +279,16 @@ pub(super) fn has_begun(step: &PlannedMove) -> bool {
     }
 }
 
-pub(super) fn record(entry: &Path, ticket: &Ticket) -> Result<(), DataDirError> {
+pub(super) fn write_ticket(entry: &Path, ticket: &Ticket) -> Result<(), DataDirError> {
     let path = entry.join("ticket.json");
-    let home = lasting(entry).map_err(files("examining", entry))?.0;
+    let home = persistent_identity(entry).map_err(files("examining", entry))?.0;
     let text = serde_json::to_vec_pretty(&Ticket { home, ..ticket.clone() })
         .map_err(|error| files("writing", &path)(error.into()))?;
     write(&path, &text, 0o600).map_err(files("writing", &path))
 }
 
 /// Removes the ticket and the notes of an entry without data, then its folder if it is empty.
-pub(super) fn forget(entry: &Path) -> Result<(), DataDirError> {
+pub(super) fn remove_empty_entry(entry: &Path) -> Result<(), DataDirError> {
     let end = || {
         for name in [wal_backup::SUMMARY, snapshot::RECOVERED, "ticket.json"] {
             remove(&entry.join(name))?;
@@ -324,14 +324,14 @@ impl UnfinishedEntry {
         let held = lock(&entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
         let path = entry.join(part);
         make_private(&path)?;
-        let (system, inode) = lasting(&path).map_err(files("examining", &path))?;
+        let (system, inode) = persistent_identity(&path).map_err(files("examining", &path))?;
         let ticket = Ticket {
             at: now.to_string(),
             why: why.to_owned(),
-            doomed: vec![ToDelete { path: path.clone(), system, inode }],
+            to_delete: vec![ToDelete { path: path.clone(), system, inode }],
             ..Ticket::default()
         };
-        record(&entry, &ticket)?;
+        write_ticket(&entry, &ticket)?;
         Ok(Self { entry, path, ticket, _held: held })
     }
 
@@ -346,20 +346,20 @@ impl UnfinishedEntry {
     }
 
     /// Marks the entry as complete after syncing it to disk. Returns the folder of the entry.
-    pub(super) fn keep(
+    pub(super) fn mark_complete(
         mut self,
         paths: &Paths,
         snapshot: Option<DataDirSnapshot>,
     ) -> Result<PathBuf, DataDirError> {
         sync_file_systems(std::slice::from_ref(&self.path)).map_err(files("syncing", &self.path))?;
-        let (system, inode) = lasting(&self.path).map_err(files("examining", &self.path))?;
+        let (system, inode) = persistent_identity(&self.path).map_err(files("examining", &self.path))?;
         let (from, to) = (paths.data_dir.clone(), self.path.clone());
         self.ticket.moves = vec![PlannedMove { from, to, system, inode, contents: false }];
         self.ticket.system_id = controldata::head(&self.path).map(|head| head.system_id.to_string());
         self.ticket.snapshot = snapshot;
-        self.ticket.doomed.clear();
+        self.ticket.to_delete.clear();
         self.ticket.done = true;
-        record(&self.entry, &self.ticket)?;
+        write_ticket(&self.entry, &self.ticket)?;
         Ok(self.entry)
     }
 }
@@ -376,10 +376,10 @@ mod tests {
         let quarantine = paths.beside(".quarantine");
         let entry = quarantine.join("entry");
         make_private(&entry).unwrap();
-        let step = PlannedMove { contents: true, ..planned(&paths.data_dir, &entry.join("data")).unwrap() };
-        go(std::slice::from_ref(&step), &quarantine).unwrap();
+        let step = PlannedMove { contents: true, ..plan_move(&paths.data_dir, &entry.join("data")).unwrap() };
+        do_pending_moves(std::slice::from_ref(&step), &quarantine).unwrap();
         assert!(!paths.data_dir.join("PG_VERSION").exists());
-        record(&entry, &Ticket { moves: vec![step], ..Ticket::default() }).unwrap();
+        write_ticket(&entry, &Ticket { moves: vec![step], ..Ticket::default() }).unwrap();
         make(&paths.data_dir);
         fs::write(paths.standby_signal(), "").unwrap();
         assert_eq!(complete_interrupted(&quarantine, &paths).unwrap(), [entry]);

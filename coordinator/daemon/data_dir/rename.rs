@@ -24,12 +24,17 @@ pub fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Like `identity`, but with an ID that survives a reboot: that of the file system or btrfs
 /// subvolume. Use it for saved records, because device numbers can change.
-pub fn lasting(path: &Path) -> io::Result<(u64, u64)> {
-    lasting_of(&openat(CWD, path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+pub fn persistent_identity(path: &Path) -> io::Result<(u64, u64)> {
+    persistent_identity_of(&openat(
+        CWD,
+        path,
+        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)
 }
 
 /// Like `lasting`, for an open file.
-pub(super) fn lasting_of(open: &OwnedFd) -> io::Result<(u64, u64)> {
+pub(super) fn persistent_identity_of(open: &OwnedFd) -> io::Result<(u64, u64)> {
     let found = fstat(open)?;
     let system = match fstatvfs(open)?.f_fsid {
         // Some file systems have no ID.
@@ -53,29 +58,29 @@ pub fn is_mount_point(path: &Path) -> bool {
     match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
         Ok(found) if found.stx_attributes_mask.contains(known) => found.stx_attributes.contains(known),
         // Kernels before 5.8 do not report this.
-        _ => is_top(path),
+        _ => is_file_system_root(path),
     }
 }
 
 /// Returns true if the directory is the top of a file system or of a btrfs subvolume.
-pub(super) fn is_top(path: &Path) -> bool {
+pub(super) fn is_file_system_root(path: &Path) -> bool {
     let above = path.parent().map(identity);
     matches!((identity(path), above), (Ok((here, _)), Some(Ok((there, _)))) if here != there)
 }
 
 /// Returns the device on which a new file at `path` would be created.
 pub fn device_of(path: &Path) -> io::Result<u64> {
-    nearest(path).map(|(_, meta)| meta.dev())
+    existing_ancestor(path).map(|(_, meta)| meta.dev())
 }
 
 /// Returns the free bytes that this user can use at `path`.
 pub fn free_space(path: &Path) -> io::Result<u64> {
-    let found = rustix::fs::statvfs(nearest(path)?.0)?;
+    let found = rustix::fs::statvfs(existing_ancestor(path)?.0)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// Returns the nearest ancestor that exists.
-pub(super) fn nearest(path: &Path) -> io::Result<(&Path, fs::Metadata)> {
+pub(super) fn existing_ancestor(path: &Path) -> io::Result<(&Path, fs::Metadata)> {
     let mut at = path;
     loop {
         match fs::metadata(at) {
@@ -169,7 +174,7 @@ pub fn is_on_one_device(root: &Path) -> io::Result<bool> {
 
 fn is_all_on(folder: &OwnedFd, device: u64) -> io::Result<bool> {
     for name in names(folder)? {
-        let found = look(folder, &name)?;
+        let found = stat_at(folder, &name)?;
         if is_folder(&found)
             && (found.st_dev != device || !is_all_on(&openat(folder, &name, FOLDER, Mode::empty())?, device)?)
         {
@@ -190,7 +195,7 @@ pub fn remove_tree(root: &Path, id: (u64, u64)) -> io::Result<u64> {
         Err(rustix::io::Errno::NOENT) => return Ok(0),
         opened => opened?,
     };
-    if lasting_of(&folder)? != id {
+    if persistent_identity_of(&folder)? != id {
         return Err(io::Error::other("it is not the directory that was to be removed"));
     }
     let bytes = empty(&folder, fstat(&folder)?.st_dev, &|| reached("purge-half"))?;
@@ -211,7 +216,7 @@ pub fn remove_empty(folder: &Path) -> io::Result<()> {
 fn empty(folder: &OwnedFd, device: u64, after_each: &dyn Fn()) -> io::Result<u64> {
     let mut bytes = 0;
     for name in names(folder)? {
-        let found = look(folder, &name)?;
+        let found = stat_at(folder, &name)?;
         if is_folder(&found) {
             let inner = openat(folder, &name, FOLDER, Mode::empty())?;
             if fstat(&inner)?.st_dev != device {
@@ -241,7 +246,7 @@ fn names(folder: &OwnedFd) -> io::Result<Vec<CString>> {
     Ok(names)
 }
 
-fn look(folder: impl AsFd, name: &CStr) -> io::Result<Stat> {
+fn stat_at(folder: impl AsFd, name: &CStr) -> io::Result<Stat> {
     Ok(statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
@@ -289,29 +294,29 @@ mod remove_tree_tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::data_dir::rename::lasting;
+    use crate::data_dir::rename::persistent_identity;
 
     #[test]
     fn removing_a_tree_does_not_follow_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (doomed, dear) = (dir.path().join("doomed"), dir.path().join("dear"));
-        fs::create_dir_all(doomed.join("a/b")).unwrap();
+        let (to_delete, dear) = (dir.path().join("doomed"), dir.path().join("dear"));
+        fs::create_dir_all(to_delete.join("a/b")).unwrap();
         fs::create_dir(&dear).unwrap();
         fs::write(dear.join("row"), "dear").unwrap();
-        fs::write(doomed.join("a/b/file"), vec![7; 100_000]).unwrap();
-        symlink(&dear, doomed.join("a/link")).unwrap();
-        symlink(dear.join("row"), doomed.join("row")).unwrap();
-        let id = lasting(&doomed).unwrap();
+        fs::write(to_delete.join("a/b/file"), vec![7; 100_000]).unwrap();
+        symlink(&dear, to_delete.join("a/link")).unwrap();
+        symlink(dear.join("row"), to_delete.join("row")).unwrap();
+        let id = persistent_identity(&to_delete).unwrap();
         // Another directory, or a link to the right one, is not deleted.
         remove_tree(&dear, id).unwrap_err();
         let link = dir.path().join("link");
-        symlink(&doomed, &link).unwrap();
+        symlink(&to_delete, &link).unwrap();
         remove_tree(&link, id).unwrap_err();
-        assert!(is_on_one_device(&doomed).unwrap());
-        assert!(remove_tree(&doomed, id).unwrap() >= 100_000);
-        assert!(!doomed.exists());
+        assert!(is_on_one_device(&to_delete).unwrap());
+        assert!(remove_tree(&to_delete, id).unwrap() >= 100_000);
+        assert!(!to_delete.exists());
         assert_eq!(fs::read(dear.join("row")).unwrap(), b"dear");
-        assert_eq!(remove_tree(&doomed, id).unwrap(), 0, "it is gone already");
+        assert_eq!(remove_tree(&to_delete, id).unwrap(), 0, "it is gone already");
     }
 
     #[test]

@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::exchange::ReplacementDir;
 use crate::data_dir::permit::{RemovalPermit, lock};
 use crate::data_dir::quarantine::{
-    PlannedMove, Ticket, forget, go, has_begun, make_private, planned, planned_aside, record,
+    PlannedMove, Ticket, do_pending_moves, has_begun, make_private, plan_move, plan_moves_to_entry,
+    remove_empty_entry, write_ticket,
 };
-use crate::data_dir::rename::{identity, is_mount_point, lasting};
+use crate::data_dir::rename::{identity, is_mount_point, persistent_identity};
 use crate::data_dir::test_hooks::reached;
 use crate::data_dir::{DataDirError, exchange, files, purge, rename};
 use crate::postgres::Paths;
@@ -35,8 +36,8 @@ fn steps(
     entry: &Path,
     cluster: Option<SystemId>,
 ) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
-    let data = purge::data(entry);
-    let (found, ticket) = purge::look(paths, entry, &data, identity(&data).ok());
+    let data = purge::data_directory(entry);
+    let (found, ticket) = purge::read_entry(paths, entry, &data, identity(&data).ok());
     let linked = |data: &Path| !outside_links(data).is_ok_and(|links| links.is_empty());
     let is_whole = found.is_whole;
     let is_apart = is_mount_point(&paths.data_dir) || linked(&paths.data_dir) || linked(&data);
@@ -45,18 +46,22 @@ fn steps(
         None => None,
     };
     let nowhere = matches!(steps, Some(None));
-    judgement::judge_restore(&found, nowhere, cluster, Moment::now()).map_err(DataDirError::Kept)?;
+    judgement::check_restore(&found, nowhere, cluster, Moment::now()).map_err(DataDirError::Kept)?;
     Ok(steps.flatten())
 }
 
 /// Exchanges the data directory and the entry. Returns the new entry with the old data directory.
 #[allow(clippy::needless_pass_by_value, reason = "a permit can be used only once")]
-pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Result<PathBuf, DataDirError> {
+pub fn restore(
+    removal_permit: RemovalPermit,
+    entry: &Path,
+    minimum_lsn: Lsn,
+) -> Result<PathBuf, DataDirError> {
     let _held = lock(entry).ok_or(DataDirError::Kept(PurgeObstacle::InUse))?;
     let cluster = removal_permit.evidence.leadership.as_ref().and_then(|found| found.cluster);
     let steps = steps(&removal_permit.paths, entry, cluster)?;
-    removal_permit.still_holds()?;
-    let (data, now) = (purge::data(entry), jiff::Timestamp::now());
+    removal_permit.check_again()?;
+    let (data, now) = (purge::data_directory(entry), jiff::Timestamp::now());
     let (place, quarantine) = (&removal_permit.paths.data_dir, &removal_permit.request.quarantine);
     let goes_back = removal_permit.evidence.permission.removal_reason == RemovalReason::PointInTime;
     let suffix = if goes_back { BEFORE_RESTORE } else { "-restored" };
@@ -69,16 +74,21 @@ pub fn restore(removal_permit: RemovalPermit, entry: &Path, floor: Lsn) -> Resul
         ..Ticket::default()
     };
     if let Some(steps) = steps {
-        ticket.moves = planned_aside(place, &aside)?;
-        ticket.put_back = Some(PutBack::new(entry, steps, floor));
+        ticket.moves = plan_moves_to_entry(place, &aside)?;
+        ticket.put_back = Some(PutBack::new(entry, steps, minimum_lsn));
     } else {
-        let (system, inode) = lasting(&data).map_err(files("examining", &data))?;
-        ticket.moves = vec![planned(place, &aside.join("data"))?];
-        ticket.restoration =
-            Some(ReplacementDir { incoming: data, system, inode, floor: Some(floor.0), exchanging: true });
+        let (system, inode) = persistent_identity(&data).map_err(files("examining", &data))?;
+        ticket.moves = vec![plan_move(place, &aside.join("data"))?];
+        ticket.restoration = Some(ReplacementDir {
+            incoming: data,
+            system,
+            inode,
+            minimum_lsn: Some(minimum_lsn.0),
+            exchanging: true,
+        });
     }
     make_private(&aside)?;
-    record(&aside, &ticket)?;
+    write_ticket(&aside, &ticket)?;
     reached("restore-journal");
     match ticket.put_back {
         Some(_) => perform(&aside, &mut ticket, &removal_permit.paths, quarantine)?,
@@ -94,7 +104,8 @@ pub(super) struct PutBack {
     entry: PathBuf,
     pub(super) moves: Vec<PlannedMove>,
     /// WAL position that the server must pass before it votes or counts as a copy.
-    floor: u64,
+    #[serde(rename = "floor")]
+    minimum_lsn: u64,
     /// True if all current files were moved to the quarantine.
     emptied: bool,
 }
@@ -106,7 +117,7 @@ pub(super) fn plan(
     entry: &Path,
     ticket: &Ticket,
 ) -> Result<Option<Vec<PlannedMove>>, DataDirError> {
-    let (data, place) = (purge::data(entry), &paths.data_dir);
+    let (data, place) = (purge::data_directory(entry), &paths.data_dir);
     let links = links(&data).map_err(files("reading the links of", &data))?;
     // The links in the entry still have the old paths of its parts.
     let known =
@@ -115,19 +126,19 @@ pub(super) fn plan(
     if !links.iter().all(known) || leaving.iter().any(|part| is_mount_point(part)) {
         return Ok(None);
     }
-    let mut moves = vec![PlannedMove { contents: is_mount_point(place), ..planned(&data, place)? }];
+    let mut moves = vec![PlannedMove { contents: is_mount_point(place), ..plan_move(&data, place)? }];
     for part in ticket.moves.iter().skip(1) {
-        if !leaving.contains(&part.from) && lasting(&part.from).is_ok() {
+        if !leaving.contains(&part.from) && persistent_identity(&part.from).is_ok() {
             return Ok(None);
         }
-        moves.push(planned(&part.to, &part.from)?);
+        moves.push(plan_move(&part.to, &part.from)?);
     }
     Ok(Some(moves))
 }
 
 impl PutBack {
-    pub(super) fn new(entry: &Path, moves: Vec<PlannedMove>, floor: Lsn) -> Self {
-        Self { entry: entry.to_owned(), moves, floor: floor.0, emptied: false }
+    pub(super) fn new(entry: &Path, moves: Vec<PlannedMove>, minimum_lsn: Lsn) -> Self {
+        Self { entry: entry.to_owned(), moves, minimum_lsn: minimum_lsn.0, emptied: false }
     }
 }
 
@@ -144,7 +155,7 @@ pub(super) fn resume(
         return perform(aside, ticket, paths, quarantine).map(|()| true);
     }
     // The evidence is outdated.
-    leave(aside).map(|()| false)
+    remove_entry(aside).map(|()| false)
 }
 
 /// Does the remaining steps.
@@ -156,35 +167,35 @@ pub(super) fn perform(
 ) -> Result<(), DataDirError> {
     let Some(mut back) = ticket.put_back.clone() else { return Ok(()) };
     if !back.emptied {
-        go(&ticket.moves, quarantine)?;
+        do_pending_moves(&ticket.moves, quarantine)?;
         reached("restore-aside");
         // From now on a mount point contains the restored files, which must not be moved away
         // again.
         back.emptied = true;
         ticket.put_back = Some(back.clone());
-        record(aside, ticket)?;
+        write_ticket(aside, ticket)?;
     }
     reached("restore-emptied");
-    go(&back.moves, quarantine)?;
+    do_pending_moves(&back.moves, quarantine)?;
     if let Some(lost) = back.moves.iter().find(|step| !is_back(step)) {
         return Err(DataDirError::NotOurs { path: lost.to.clone() });
     }
     reached("restore-back");
-    exchange::mark(paths, Some(back.floor), true)?;
-    leave(&back.entry)?;
+    exchange::mark_as_replaced(paths, Some(back.minimum_lsn), true)?;
+    remove_entry(&back.entry)?;
     ticket.done = true;
-    record(aside, ticket)
+    write_ticket(aside, ticket)
 }
 
 fn is_back(step: &PlannedMove) -> bool {
-    step.contents || lasting(&step.to).is_ok_and(|found| found == (step.system, step.inode))
+    step.contents || persistent_identity(&step.to).is_ok_and(|found| found == (step.system, step.inode))
 }
 
 /// Removes an entry whose data was moved elsewhere.
-pub(super) fn leave(entry: &Path) -> Result<(), DataDirError> {
-    let data = purge::data(entry);
+pub(super) fn remove_entry(entry: &Path) -> Result<(), DataDirError> {
+    let data = purge::data_directory(entry);
     rename::remove_empty(&data).map_err(files("removing the empty", &data))?;
-    forget(entry)
+    remove_empty_entry(entry)
 }
 
 #[cfg(test)]
@@ -222,7 +233,7 @@ mod tests {
         assert_eq!((text(&paths.data_dir), text(&aside.join("data"))), ("old".into(), "new".into()));
         assert!(!entry.exists());
         let mark = UnfinishedWork::Rewind.read(&paths).unwrap().unwrap();
-        assert_eq!((mark.floor, mark.done, mark.restored), (Some(77), true, true));
+        assert_eq!((mark.minimum_lsn, mark.done, mark.restored), (Some(77), true, true));
         let kinds: Vec<_> =
             list::list(&paths.beside(".quarantine")).unwrap().iter().map(|found| found.kind).collect();
         assert_eq!(kinds, ["retired"]);
@@ -260,19 +271,19 @@ mod tests {
             let (quarantine, data) = (paths.beside(".quarantine"), entry.join("data"));
             let aside = quarantine.join("zzz-restored");
             make_private(&aside).unwrap();
-            let (system, inode) = lasting(&data).unwrap();
+            let (system, inode) = persistent_identity(&data).unwrap();
             let ticket = Ticket {
-                moves: vec![planned(&paths.data_dir, &aside.join("data")).unwrap()],
+                moves: vec![plan_move(&paths.data_dir, &aside.join("data")).unwrap()],
                 restoration: Some(ReplacementDir {
                     incoming: data.clone(),
                     system,
                     inode,
-                    floor: None,
+                    minimum_lsn: None,
                     exchanging: true,
                 }),
                 ..Ticket::default()
             };
-            record(&aside, &ticket).unwrap();
+            write_ticket(&aside, &ticket).unwrap();
             step(&paths, &data, &aside.join("data"));
             complete_interrupted(&quarantine, &paths).unwrap();
             assert_eq!(text(&paths.data_dir), stands, "step {number}");
@@ -294,7 +305,7 @@ mod restore_parts_tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::data_dir::quarantine::{make_private, planned_aside};
+    use crate::data_dir::quarantine::{make_private, plan_moves_to_entry};
     use crate::data_dir::restore::restore;
     use crate::data_dir::tests::{directory, make, request, stopped};
     use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
@@ -347,7 +358,7 @@ mod restore_parts_tests {
         assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("old", vec!["retired"]));
         assert!(!entry.exists());
         let mark = UnfinishedWork::Rewind.read(&paths).unwrap().unwrap();
-        assert_eq!((mark.floor, mark.done, mark.restored), (Some(77), true, true));
+        assert_eq!((mark.minimum_lsn, mark.done, mark.restored), (Some(77), true, true));
         put_back(&paths, &aside).unwrap();
         assert_eq!((stands(&paths).as_str(), kinds(&paths)), ("new", vec!["retired"]));
     }
@@ -377,18 +388,18 @@ mod restore_parts_tests {
             let ticket = purge::read(&entry).unwrap();
             let steps = plan(&paths, &entry, &ticket).unwrap().unwrap();
             let mut ticket = Ticket {
-                moves: planned_aside(&paths.data_dir, &aside).unwrap(),
+                moves: plan_moves_to_entry(&paths.data_dir, &aside).unwrap(),
                 put_back: Some(PutBack::new(&entry, steps.clone(), Lsn(77))),
                 ..Ticket::default()
             };
             make_private(&aside).unwrap();
-            record(&aside, &ticket).unwrap();
+            write_ticket(&aside, &ticket).unwrap();
             let (first, then) = (ticket.moves.clone(), steps);
-            go(&first[..done.min(3)], &quarantine).unwrap();
+            do_pending_moves(&first[..done.min(3)], &quarantine).unwrap();
             if done > 3 {
                 ticket.put_back.as_mut().unwrap().emptied = true;
-                record(&aside, &ticket).unwrap();
-                go(&then[..done - 3], &quarantine).unwrap();
+                write_ticket(&aside, &ticket).unwrap();
+                do_pending_moves(&then[..done - 3], &quarantine).unwrap();
             }
             complete_interrupted(&quarantine, &paths).unwrap();
             let whole = if done == 0 { "new" } else { "old" };

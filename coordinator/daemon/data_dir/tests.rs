@@ -94,14 +94,14 @@ pub(crate) fn cluster_lock(ours: bool) -> LockAttempt {
 }
 
 async fn take_cluster_lock(ours: bool) -> LockAttempt {
-    let patience = std::time::Duration::from_secs(1);
-    let dcs = Dcs::in_memory(MemoryStore::new(), ClusterKeys::new("service", "demo"), patience);
+    let time_limit = std::time::Duration::from_secs(1);
+    let dcs = Dcs::in_memory(MemoryStore::new(), ClusterKeys::new("service", "demo"), time_limit);
     if !ours {
-        let session = dcs.open_session(patience * 60).await.unwrap();
+        let session = dcs.open_session(time_limit * 60).await.unwrap();
         assert_eq!(dcs.take_cluster_lock(&session, "n3: rewind").await.unwrap(), None);
     }
     let cluster_lock =
-        LockAttempt::wait(&dcs, patience * 60, &name("n1"), "a test", patience / 4).await.unwrap();
+        LockAttempt::wait(&dcs, time_limit * 60, &name("n1"), "a test", time_limit / 4).await.unwrap();
     assert_eq!(cluster_lock.evidence().is_ours, ours);
     cluster_lock
 }
@@ -225,10 +225,10 @@ fn a_missing_proof_refuses_and_changes_nothing() {
     assert_eq!(refused(&paths, ahead), RemovalRefusal::AtRisk { fork: Lsn(100), end: Some(Lsn(101)) });
     let wide =
         RemovalRequest { space: Some(RequiredSpace { needed: u64::MAX, reserve: 0 }), ..request(&paths) };
-    assert!(matches!(refused(&paths, wide), RemovalRefusal::NoRoom { needed: u64::MAX, .. }));
+    assert!(matches!(refused(&paths, wide), RemovalRefusal::NoSpace { needed: u64::MAX, .. }));
     assert_eq!(
         refused(&paths, RemovalRequest { space: None, ..request(&paths) }),
-        RemovalRefusal::RoomUnknown
+        RemovalRefusal::SpaceUnknown
     );
     // The directory is an unfinished bootstrap, but the store already contains the cluster.
     let mut bootstrap = RemovalRequest { leadership: None, ..request(&paths) };
@@ -314,15 +314,15 @@ fn an_interrupted_retirement_is_completed_or_was_never_begun() {
 fn only_our_own_unfinished_work_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let paths = Paths::new(dir.path().join("pg"));
-    let incoming = make_room(&paths).unwrap();
+    let incoming = create_empty(&paths).unwrap();
     fs::write(incoming.path().join("half"), "x").unwrap();
-    let again = make_room(&paths).unwrap();
+    let again = create_empty(&paths).unwrap();
     assert_eq!(fs::read_dir(again.path()).unwrap().count(), 0);
     discard_leftovers(&paths).unwrap();
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
     // Its WAL elsewhere is also removed, but no other file there.
-    let (log, unfinished) = (dir.path().join("log"), make_room(&paths).unwrap());
+    let (log, unfinished) = (dir.path().join("log"), create_empty(&paths).unwrap());
     fs::create_dir_all(log.join("archive_status")).unwrap();
     for name in ["000000010000000000000003", "00000002.history", "notes"] {
         fs::write(log.join(name), "x").unwrap();
@@ -333,7 +333,7 @@ fn only_our_own_unfinished_work_is_removed() {
     discard_leftovers(&paths).unwrap();
     assert_eq!(fs::read_dir(&log).unwrap().count(), 4);
     move_by_hand(&paths.data_dir, dir.path().join("away")).unwrap();
-    let unfinished = make_room(&paths).unwrap();
+    let unfinished = create_empty(&paths).unwrap();
     std::os::unix::fs::symlink(&log, unfinished.path().join("pg_wal")).unwrap();
     discard_leftovers(&paths).unwrap();
     let left: Vec<_> = fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -341,9 +341,9 @@ fn only_our_own_unfinished_work_is_removed() {
 
     fs::create_dir(paths.beside(".incoming")).unwrap();
     fs::write(paths.beside(".incoming").join("photos"), "dear").unwrap();
-    assert!(matches!(make_room(&paths).unwrap_err(), DataDirError::NotOurs { .. }));
+    assert!(matches!(create_empty(&paths).unwrap_err(), DataDirError::NotOurs { .. }));
     assert!(paths.beside(".incoming").join("photos").exists());
 
     make(&paths.data_dir);
-    assert!(matches!(make_room(&paths).unwrap_err(), DataDirError::Occupied { .. }));
+    assert!(matches!(create_empty(&paths).unwrap_err(), DataDirError::Occupied { .. }));
 }

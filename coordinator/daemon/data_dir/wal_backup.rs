@@ -23,7 +23,7 @@ pub struct WalBackup {
 }
 
 impl WalBackup {
-    fn log(&self) -> PathBuf {
+    fn wal_directory(&self) -> PathBuf {
         self.directory.join(PART).join("pg_wal")
     }
 
@@ -57,7 +57,7 @@ const CONTROL: &str = "global/pg_control";
 ///
 /// `from` is the redo point of the last checkpoint before the timelines diverged. If it is `None`,
 /// that WAL was already removed, and all remaining WAL is copied.
-pub fn saved_wal(
+pub fn save(
     paths: &Paths,
     stopped: &Stopped,
     quarantine: &Path,
@@ -75,7 +75,7 @@ pub fn saved_wal(
     let own = names.iter().filter(|name| name.starts_with(&format!("{:08X}", control.timeline.0)));
     let first = own.filter_map(|name| segment_number(name, size)).min().map(|number| Lsn(number * size));
     let text = format!("timeline {}\nfrom {}\n", control.timeline, from.max(first).unwrap_or_default());
-    if let Some(directory) = made_before(paths, quarantine, &text) {
+    if let Some(directory) = existing_copy(paths, quarantine, &text) {
         return Ok(WalBackup { directory });
     }
     let begun = UnfinishedEntry::new(quarantine, "fork", PART, "a repair could lose it")?;
@@ -88,7 +88,7 @@ pub fn saved_wal(
         write(&begun.entry().join(SUMMARY), text.as_bytes(), 0o600)
     };
     copy_all().map_err(files("copying the WAL that a repair may discard into", begun.entry()))?;
-    Ok(WalBackup { directory: begun.keep(paths, None)? })
+    Ok(WalBackup { directory: begun.mark_complete(paths, None)? })
 }
 
 /// Returns the names of the history files, and of the segments from `from` on. Fails if a segment is
@@ -111,25 +111,25 @@ fn needed_files(wal: &Path, size: u64, own: Timeline, from: Option<Lsn>) -> io::
             _ => {}
         }
     }
-    without_gap(numbers, first).map(|()| names)
+    check_no_gap(numbers, first).map(|()| names)
 }
 
 /// Returns an existing entry with the same copy. An equal control file shows that no server has run
 /// since then.
-fn made_before(paths: &Paths, quarantine: &Path, summary: &str) -> Option<PathBuf> {
+fn existing_copy(paths: &Paths, quarantine: &Path, summary: &str) -> Option<PathBuf> {
     let control = fs::read(paths.data_dir.join(CONTROL)).ok()?;
     let is_same = |entry: &PathBuf| {
         let there = |name: PathBuf, wanted: &[u8]| fs::read(name).is_ok_and(|found| found == wanted);
         there(entry.join(SUMMARY), summary.as_bytes())
             && there(entry.join(PART).join(CONTROL), &control)
-            && purge::read(entry).is_some_and(|ticket| ticket.done && ticket.doomed.is_empty())
+            && purge::read(entry).is_some_and(|ticket| ticket.done && ticket.to_delete.is_empty())
     };
     fs::read_dir(quarantine).ok()?.flatten().map(|entry| entry.path()).find(is_same)
 }
 
 /// Restores WAL files that an interrupted rewind damaged, because the next rewind must read them.
 /// Returns the backup, or `None` if no rewind was interrupted or the backup is missing. Blocking,
-/// like [`saved_wal`].
+/// like [`save`].
 ///
 /// # Errors
 /// Fails if a file cannot be read or written.
@@ -140,7 +140,7 @@ pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, Dat
     let read = UnfinishedWork::Rewind.read(paths).map_err(files("reading the mark of", &paths.data_dir))?;
     let Some(directory) = read.filter(|mark| !mark.done).and_then(|mark| mark.log) else { return Ok(None) };
     let kept = WalBackup { directory };
-    let log = kept.log();
+    let log = kept.wal_directory();
     if !log.is_dir() {
         return Ok(None);
     }
@@ -157,7 +157,7 @@ pub fn resume(paths: &Paths, stopped: &Stopped) -> Result<Option<WalBackup>, Dat
 }
 
 /// Fails if a segment between the first and the last is missing. The timeline does not matter.
-fn without_gap(mut numbers: Vec<u64>, first: Option<u64>) -> io::Result<()> {
+fn check_no_gap(mut numbers: Vec<u64>, first: Option<u64>) -> io::Result<()> {
     numbers.sort_unstable();
     numbers.dedup();
     let begins = first.is_none() || numbers.first().copied() == first;
@@ -199,11 +199,11 @@ mod tests {
 
     #[test]
     fn gaps_are_found() {
-        assert!(without_gap(vec![3, 5, 4], Some(3)).is_ok());
-        assert!(without_gap(vec![3, 4, 4], None).is_ok());
-        assert!(without_gap(vec![3, 5], Some(3)).is_err());
-        assert!(without_gap(vec![4, 5], Some(3)).is_err());
-        assert!(without_gap(vec![], None).is_err());
+        assert!(check_no_gap(vec![3, 5, 4], Some(3)).is_ok());
+        assert!(check_no_gap(vec![3, 4, 4], None).is_ok());
+        assert!(check_no_gap(vec![3, 5], Some(3)).is_err());
+        assert!(check_no_gap(vec![4, 5], Some(3)).is_err());
+        assert!(check_no_gap(vec![], None).is_err());
     }
 
     #[test]

@@ -71,7 +71,7 @@ struct RecordedLeader {
 }
 
 impl RecordedLeader {
-    fn look(&mut self, view: &ClusterView, now: Moment) {
+    fn update(&mut self, view: &ClusterView, now: Moment) {
         self.request = view.failover.as_ref().map(|request| request.value.clone());
         let Some(member) = view.members.get(&self.name) else { return };
         self.state.clone_from(&member.state);
@@ -114,7 +114,7 @@ pub(super) struct LastLeader {
 
 impl LastLeader {
     /// Compares new records with the ones before.
-    pub fn look(&mut self, view: &ClusterView, ttl: Duration, now: Moment) {
+    pub fn update(&mut self, view: &ClusterView, ttl: Duration, now: Moment) {
         let epoch = view.leader.as_ref().map(|leader| leader.epoch);
         if let Some(ended) = self.leading.take_if(|leading| Some(leading.epoch) != epoch) {
             // A leader that was never ready does not end the outage before it.
@@ -139,7 +139,7 @@ impl LastLeader {
                 in_history: false,
                 request: None,
             };
-            self.leading.get_or_insert_with(new).look(view, now);
+            self.leading.get_or_insert_with(new).update(view, now);
         }
     }
 
@@ -194,10 +194,10 @@ mod tests {
     #[test]
     fn a_lease_that_ran_out_counts_from_its_last_renewal() {
         let mut last = LastLeader::default();
-        last.look(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
+        last.update(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
         assert_eq!(last.outage(), None);
-        last.look(&view(None, &[("n2", "running")]), TTL, at(20));
-        last.look(&view(Some(("n2", 2)), &[("n2", "running")]), TTL, at(21));
+        last.update(&view(None, &[("n2", "running")]), TTL, at(20));
+        last.update(&view(Some(("n2", 2)), &[("n2", "running")]), TTL, at(21));
         let outage = last.outage().unwrap();
         assert_eq!(outage.duration(at(22)), Duration::from_secs(12));
         assert!(outage.reason().contains("lease of n1 ran out") && !outage.planned, "{}", outage.reason());
@@ -206,9 +206,9 @@ mod tests {
     #[test]
     fn a_crash_is_told_although_its_record_comes_late() {
         let mut last = LastLeader::default();
-        last.look(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
-        last.look(&view(None, &[("n1", "running"), ("n2", "running")]), TTL, at(5));
-        last.look(&view(Some(("n2", 2)), &[("n1", "crashed"), ("n2", "running")]), TTL, at(6));
+        last.update(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
+        last.update(&view(None, &[("n1", "running"), ("n2", "running")]), TTL, at(5));
+        last.update(&view(Some(("n2", 2)), &[("n1", "crashed"), ("n2", "running")]), TTL, at(6));
         let outage = last.outage().unwrap();
         assert_eq!(outage.reason(), "Postgres on n1 crashed");
         assert_eq!(outage.duration(at(6)), Duration::from_secs(1));
@@ -217,11 +217,11 @@ mod tests {
     #[test]
     fn a_cause_is_for_one_row_of_the_history() {
         let mut last = LastLeader::default();
-        last.look(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
+        last.update(&view(Some(("n1", 1)), &[("n1", "running"), ("n2", "running")]), TTL, at(0));
         let mut promoted = view(Some(("n2", 2)), &[("n1", "crashed"), ("n2", "running")]);
         let mut look = |view: &mut ClusterView, timeline: u32| {
             view.members.get_mut(&name("n2")).unwrap().wal.timeline = Some(Timeline(timeline));
-            last.look(view, TTL, at(6));
+            last.update(view, TTL, at(6));
             last.cause()
         };
         assert_eq!(look(&mut promoted, 2).as_deref(), Some("failover from n1: Postgres on n1 crashed"));
@@ -243,16 +243,16 @@ mod tests {
         };
         let mut asked = view(Some(("n1", 1)), &[("n1", "stopping"), ("n2", "running")]);
         asked.failover = request(None);
-        last.look(&asked, TTL, at(1));
-        last.look(&view(None, &[("n1", "stopped"), ("n2", "running")]), TTL, at(3));
+        last.update(&asked, TTL, at(1));
+        last.update(&view(None, &[("n1", "stopped"), ("n2", "running")]), TTL, at(3));
         assert!(last.outage().unwrap().planned);
         assert_eq!(last.outage().unwrap().duration(at(4)), Duration::from_secs(3));
         // A switchover for later is not the reason.
         asked.failover = request(Some("2999-01-01T00:00:00+00:00"));
         asked.leader.as_mut().unwrap().epoch = Epoch(7);
         asked.members.get_mut(&name("n1")).unwrap().state = "running".to_owned();
-        last.look(&asked, TTL, at(10));
-        last.look(&view(None, &[("n2", "running")]), TTL, at(12));
+        last.update(&asked, TTL, at(10));
+        last.update(&view(None, &[("n2", "running")]), TTL, at(12));
         assert!(!last.outage().unwrap().planned);
     }
 
@@ -260,13 +260,13 @@ mod tests {
     fn a_candidate_that_fails_does_not_hide_the_first_outage() {
         let mut last = LastLeader::default();
         let all = [("n1", "running"), ("n2", "running"), ("n3", "running")];
-        last.look(&view(Some(("n1", 1)), &all), TTL, at(0));
-        last.look(&view(None, &all[1..]), TTL, at(10));
+        last.update(&view(Some(("n1", 1)), &all), TTL, at(0));
+        last.update(&view(None, &all[1..]), TTL, at(10));
         let mut tries = view(Some(("n2", 2)), &all[1..]);
         tries.members.get_mut(&name("n2")).unwrap().role = "replica".to_owned();
-        last.look(&tries, TTL, at(11));
-        last.look(&view(None, &all[1..]), TTL, at(15));
-        last.look(&view(Some(("n3", 3)), &all[1..]), TTL, at(16));
+        last.update(&tries, TTL, at(11));
+        last.update(&view(None, &all[1..]), TTL, at(15));
+        last.update(&view(Some(("n3", 3)), &all[1..]), TTL, at(16));
         let outage = last.outage().unwrap();
         assert_eq!((outage.from.as_str(), outage.duration(at(16))), ("n1", Duration::from_secs(16)));
     }

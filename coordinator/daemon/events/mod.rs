@@ -25,11 +25,11 @@ use crate::data_dir::approvals;
 use crate::events::last_leader::{LastLeader, Outage};
 use crate::events::queue::{EventQueue, EventReceiver};
 use crate::log::retries::Retries;
-use crate::postgres::{Paths, files, off_loop};
+use crate::postgres::{Paths, files, run_blocking};
 use crate::settings::Settings;
 
 /// Longest time between two looks. Requests for an approval are in a file, so they wake nothing.
-const PAUSE: Duration = Duration::from_secs(10);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the main loop knows about this node.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -52,7 +52,7 @@ struct LocalState {
 impl LocalState {
     fn of(settings: &Settings, status: &NodeStatus) -> Self {
         let hooks = &settings.postgres.hooks;
-        if !hooks.tell_events() {
+        if !hooks.has_receiver() {
             return Self::default();
         }
         let works = match status.postgres.role {
@@ -109,18 +109,18 @@ impl Events {
         let mut last_leader = LastLeader::default();
         loop {
             let local = changes.borrow_and_update().clone();
-            let is_on = local.hooks.tell_events();
+            let is_on = local.hooks.has_receiver();
             let view = seen.borrow_and_update().view.clone();
             if let Some(view) = &view {
-                last_leader.look(view, local.ttl, Moment::now());
+                last_leader.update(view, local.ttl, Moment::now());
                 self.cause.send_replace(last_leader.cause());
             }
             let wake = if is_on {
                 let desk =
                     desk.get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
-                let waiting = waiting(&paths).await;
-                desk.look(&local, view.as_deref(), &waiting, last_leader.outage());
-                desk.book.next_try().min(Moment::now() + PAUSE)
+                let waiting = waiting_approvals(&paths).await;
+                desk.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
+                desk.book.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
             } else {
                 desk = None;
                 Moment::default()
@@ -145,10 +145,10 @@ async fn settle(desk: Option<&mut EventDispatcher>) {
 
 /// Returns the requests that wait for a second person. A file that cannot be read has none; the
 /// daemon reports it elsewhere.
-async fn waiting(paths: &Paths) -> Vec<ApprovalRequest> {
+async fn waiting_approvals(paths: &Paths) -> Vec<ApprovalRequest> {
     let paths = paths.clone();
-    let read = off_loop(move || Ok(approvals::waiting(&paths)));
-    tokio::time::timeout(PAUSE, read).await.ok().and_then(Result::ok).unwrap_or_default()
+    let read = run_blocking(move || Ok(approvals::waiting(&paths)));
+    tokio::time::timeout(MAX_CHECK_INTERVAL, read).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// The notebook, with its file and the events on their way.
@@ -174,7 +174,7 @@ impl EventDispatcher {
     }
 
     /// Finds new events, saves them, and begins to send what is due.
-    fn look(
+    fn check_for_events(
         &mut self,
         local: &LocalState,
         view: Option<&dcs::ClusterView>,
@@ -182,7 +182,7 @@ impl EventDispatcher {
         outage: Option<&Outage>,
     ) {
         let now = Moment::now();
-        self.book.look(local, view, waiting, outage, now);
+        self.book.add_changes(local, view, waiting, outage, now);
         let text = serde_json::to_vec(&self.book).unwrap_or_default();
         if self.saving.is_empty() && self.saved != text && self.save_at <= now {
             self.saved.clone_from(&text);
@@ -207,18 +207,18 @@ impl EventDispatcher {
                     Ok(()) => self.retries.succeeded(what),
                     Err(error) => {
                         self.saved.clear();
-                        self.save_at = Moment::now() + PAUSE;
+                        self.save_at = Moment::now() + MAX_CHECK_INTERVAL;
                         self.retries.failed(what, &error, "make room beside the data directory");
                     }
                 }
             }
             Some(Ok((way, id, done))) = self.sending.join_next() => {
-                let what = way.work();
+                let what = way.retry_name();
                 match &done {
                     Ok(()) => self.retries.succeeded(what),
                     Err(error) => self.retries.failed(what, error, "correct it, then run matriarchctl reload"),
                 }
-                self.book.sent(way, &id, done, Moment::now());
+                self.book.note_attempt(way, &id, done, Moment::now());
             }
             else => std::future::pending().await,
         }

@@ -17,9 +17,9 @@ use crate::events::LocalState;
 use crate::events::last_leader::Outage;
 
 /// How long a member is missing before it counts as lost. A restart of its daemon is shorter.
-const MISSING: Duration = Duration::from_secs(30);
+const MEMBER_LOST_DELAY: Duration = Duration::from_secs(30);
 /// After this time the leader has reported a lost member, and the others forget it.
-const REPORTED: Duration = Duration::from_secs(120);
+const MEMBER_FORGET_DELAY: Duration = Duration::from_secs(120);
 /// How often an event is sent at most. With the pauses this takes about an hour.
 const TRIES: u32 = 12;
 /// The pause after the first try. It doubles with each try.
@@ -49,7 +49,7 @@ impl EventReceiver {
     }
 
     /// The name of this work in the list of retries.
-    pub fn work(self) -> &'static str {
+    pub fn retry_name(self) -> &'static str {
         match self {
             Self::Command => "tell events to matriarch.event_command",
             Self::Webhook => "tell events to matriarch.event_webhook",
@@ -131,7 +131,7 @@ impl EventQueue {
     }
 
     /// Compares the state of the cluster with what was told, and adds an event for each difference.
-    pub fn look(
+    pub fn add_changes(
         &mut self,
         local: &LocalState,
         view: Option<&ClusterView>,
@@ -142,13 +142,13 @@ impl EventQueue {
         let Some(me) = &local.name else { return };
         let mut news = Vec::new();
         if let Some(view) = view {
-            news.extend(self.leader(local, me, view, outage, now));
-            news.extend(self.members(local, me, view, now));
+            news.extend(self.leader_event(local, me, view, outage, now));
+            news.extend(self.member_events(local, me, view, now));
         }
-        news.extend(self.approvals(me, waiting));
-        news.extend(self.backup(&local.backup_error));
-        news.extend(local.failed_drill.as_ref().and_then(|(ended, why)| self.drill(*ended, why)));
-        news.extend(self.problems(me, &local.problems));
+        news.extend(self.approval_events(me, waiting));
+        news.extend(self.backup_event(&local.backup_error));
+        news.extend(local.failed_drill.as_ref().and_then(|(ended, why)| self.drill_event(*ended, why)));
+        news.extend(self.problem_events(me, &local.problems));
         for NewEvent { kind, key, text, details } in news {
             let event = ClusterEvent {
                 id: [&self.scope, kind, &key].map(|part| part.replace(' ', "_")).join("/"),
@@ -162,7 +162,7 @@ impl EventQueue {
             tracing::info!("event {}: {}", event.event, event.text);
             // A receiver that fails cannot be told about that.
             let about = event.details.get("what").and_then(Value::as_str);
-            for way in EventReceiver::ALL.into_iter().filter(|way| about != Some(way.work())) {
+            for way in EventReceiver::ALL.into_iter().filter(|way| about != Some(way.retry_name())) {
                 self.add(way, &event);
             }
         }
@@ -182,7 +182,7 @@ impl EventQueue {
     }
 
     /// A new leader reports itself. The others only note it.
-    fn leader(
+    fn leader_event(
         &mut self,
         local: &LocalState,
         me: &NodeName,
@@ -227,7 +227,7 @@ impl EventQueue {
     }
 
     /// The leader reports which members are gone or new.
-    fn members(
+    fn member_events(
         &mut self,
         local: &LocalState,
         me: &NodeName,
@@ -244,11 +244,11 @@ impl EventQueue {
         told.extend(new.iter().cloned());
         // While there is no leader, a new one reports later what happened meanwhile.
         let other_leads = view.leader.as_ref().is_some_and(|leader| leader.name != *me);
-        let patience = if local.leads { MISSING } else { REPORTED };
+        let time_limit = if local.leads { MEMBER_LOST_DELAY } else { MEMBER_FORGET_DELAY };
         if !local.leads && !other_leads {
             return Vec::new();
         }
-        let is_over = |since: &Moment| now.since(*since) >= patience;
+        let is_over = |since: &Moment| now.since(*since) >= time_limit;
         let gone: Vec<NodeName> =
             self.missing.iter().filter(|(_, since)| is_over(since)).map(|(name, _)| name.clone()).collect();
         for name in &gone {
@@ -264,7 +264,7 @@ impl EventQueue {
             let text = format!(
                 "{name} is lost: it has not been in touch with the store of {scope} for {} s. Look at its host, and at \
                  its daemon.",
-                MISSING.as_secs()
+                MEMBER_LOST_DELAY.as_secs()
             );
             NewEvent::new("member_lost", format!("{name}/{at}"), text, json!({"about": name}))
         });
@@ -275,13 +275,13 @@ impl EventQueue {
         gone.chain(new).collect()
     }
 
-    fn approvals(&mut self, me: &NodeName, waiting: &[ApprovalRequest]) -> Vec<NewEvent> {
+    fn approval_events(&mut self, me: &NodeName, waiting: &[ApprovalRequest]) -> Vec<NewEvent> {
         let ticket = |request: &ApprovalRequest| format!("{:032x}", request.ticket);
         let before = std::mem::replace(&mut self.told.approvals, waiting.iter().map(ticket).collect());
         let new = waiting.iter().filter(|request| !before.contains(&ticket(request)));
         new.map(|request| {
             let by = request.requester.name.as_deref().unwrap_or("a program");
-            let (act, object) = (request.subject.deed.word(), &request.subject.object);
+            let (act, object) = (request.subject.deed.command_name(), &request.subject.object);
             let short: String = ticket(request).chars().take(8).collect();
             let text = format!(
                 "{by} asks to {act} {object}, and a second person must agree within {} minutes. Reason: {}. To agree: \
@@ -296,7 +296,7 @@ impl EventQueue {
         .collect()
     }
 
-    fn backup(&mut self, error: &str) -> Option<NewEvent> {
+    fn backup_event(&mut self, error: &str) -> Option<NewEvent> {
         let failed_before = std::mem::replace(&mut self.told.backup_failed, !error.is_empty());
         (!failed_before && !error.is_empty()).then(|| {
             let text = format!("The backup of {} failed: {error}", self.scope);
@@ -309,14 +309,18 @@ impl EventQueue {
         })
     }
 
-    fn drill(&mut self, ended: u64, why: &str) -> Option<NewEvent> {
+    fn drill_event(&mut self, ended: u64, why: &str) -> Option<NewEvent> {
         (std::mem::replace(&mut self.told.failed_drill, ended) != ended).then(|| {
             let text = format!("The restore drill of {} failed: {why}", self.scope);
             NewEvent::new("drill_failed", ended.to_string(), text, json!({"reason": why}))
         })
     }
 
-    fn problems(&mut self, me: &NodeName, problems: &BTreeMap<String, (String, String)>) -> Vec<NewEvent> {
+    fn problem_events(
+        &mut self,
+        me: &NodeName,
+        problems: &BTreeMap<String, (String, String)>,
+    ) -> Vec<NewEvent> {
         let before = std::mem::replace(&mut self.told.problems, problems.keys().cloned().collect());
         let new = problems.iter().filter(|(what, _)| !before.contains(*what));
         new.map(|(what, (cause, way_out))| {
@@ -344,7 +348,7 @@ impl EventQueue {
     }
 
     /// Notes the result of a try. After the last one the event is given up.
-    pub fn sent(&mut self, way: EventReceiver, id: &str, done: Result<(), String>, now: Moment) {
+    pub fn note_attempt(&mut self, way: EventReceiver, id: &str, done: Result<(), String>, now: Moment) {
         let Some(queue) = self.waiting.get_mut(&way) else { return };
         let Some(first) = queue.front_mut().filter(|first| first.event.id == id) else { return };
         first.is_sent_now = false;
@@ -427,22 +431,22 @@ mod tests {
     #[test]
     fn a_daemon_that_ends_before_it_has_noted_a_failover_tells_it_later() {
         let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
-        book.look(&local(false, 1), Some(&view("n1", 1, &["n1", "n2"])), &[], None, at(0));
+        book.add_changes(&local(false, 1), Some(&view("n1", 1, &["n1", "n2"])), &[], None, at(0));
         assert_eq!(kinds(&book), Vec::<String>::new());
         let saved = again(&book);
         let after = view("n2", 2, &["n2"]);
-        book.look(&local(true, 2), Some(&after), &[], None, at(20));
+        book.add_changes(&local(true, 2), Some(&after), &[], None, at(20));
         assert_eq!(kinds(&book), ["failover"]);
         // The file has the state from before.
         let mut later = saved;
-        later.look(&local(true, 2), Some(&after), &[], None, at(0));
+        later.add_changes(&local(true, 2), Some(&after), &[], None, at(0));
         assert_eq!(kinds(&later), ["failover"]);
         let event = &later.waiting[&EventReceiver::Command][0].event;
         assert_eq!((&event.details["from"], &event.details["to"]), (&json!("n1"), &json!("n2")));
         assert_eq!(event.id, "demo/failover/n2/2");
-        later.look(&local(true, 2), Some(&after), &[], None, at(MISSING.as_secs()));
+        later.add_changes(&local(true, 2), Some(&after), &[], None, at(MEMBER_LOST_DELAY.as_secs()));
         assert_eq!(kinds(&again(&later)), ["failover", "member_lost"], "each is told once");
-        later.look(&local(true, 2), Some(&view("n2", 2, &["n1", "n2"])), &[], None, at(500));
+        later.add_changes(&local(true, 2), Some(&view("n2", 2, &["n1", "n2"])), &[], None, at(500));
         assert_eq!(kinds(&later).last().unwrap(), "member_joined");
     }
 
@@ -450,14 +454,20 @@ mod tests {
     fn a_member_that_was_lost_with_the_leader_is_told_by_the_next_leader() {
         let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
         let all = ["n1", "n2", "n3", "n4"];
-        book.look(&local(false, 1), Some(&view("n1", 1, &all)), &[], None, at(0));
-        book.look(&local(false, 1), Some(&view("n1", 1, &all[..3])), &[], None, at(1));
-        book.look(&local(false, 1), Some(&view("n1", 1, &all[..3])), &[], None, at(1 + REPORTED.as_secs()));
+        book.add_changes(&local(false, 1), Some(&view("n1", 1, &all)), &[], None, at(0));
+        book.add_changes(&local(false, 1), Some(&view("n1", 1, &all[..3])), &[], None, at(1));
+        book.add_changes(
+            &local(false, 1),
+            Some(&view("n1", 1, &all[..3])),
+            &[],
+            None,
+            at(1 + MEMBER_FORGET_DELAY.as_secs()),
+        );
         // n1 has told that n4 is lost. n3 is lost shortly before n1 is.
-        book.look(&local(false, 1), Some(&view("n1", 1, &all[..2])), &[], None, at(200));
+        book.add_changes(&local(false, 1), Some(&view("n1", 1, &all[..2])), &[], None, at(200));
         let without_leader = ClusterView { leader: None, ..view("n1", 1, &["n2"]) };
-        book.look(&local(false, 1), Some(&without_leader), &[], None, at(210));
-        book.look(&local(true, 2), Some(&view("n2", 2, &["n2"])), &[], None, at(250));
+        book.add_changes(&local(false, 1), Some(&without_leader), &[], None, at(210));
+        book.add_changes(&local(true, 2), Some(&view("n2", 2, &["n2"])), &[], None, at(250));
         let lost: Vec<&Value> = book.waiting[&EventReceiver::Command]
             .iter()
             .filter_map(|one| one.event.details.get("about"))
@@ -469,8 +479,8 @@ mod tests {
     fn an_event_is_tried_a_bounded_number_of_times() {
         let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
         let failing = LocalState { backup_error: "the disk is full".to_owned(), ..local(true, 1) };
-        book.look(&failing, None, &[], None, at(0));
-        book.look(&failing, None, &[], None, at(1));
+        book.add_changes(&failing, None, &[], None, at(0));
+        book.add_changes(&failing, None, &[], None, at(1));
         assert_eq!(kinds(&book), ["backup_failed"]);
         let (mut now, mut tries) = (at(2), 0);
         while let Some((way, event)) = book.due(now).pop() {
@@ -478,14 +488,14 @@ mod tests {
             // A restart of the daemon does not reset the count.
             book = again(&book);
             book.due(now);
-            book.sent(way, &event.id, Err("refused".to_owned()), now);
+            book.note_attempt(way, &event.id, Err("refused".to_owned()), now);
             (now, tries) = (now + LONGEST_PAUSE, tries + 1);
         }
         assert_eq!((tries, kinds(&book).len()), (TRIES, 0));
-        book.look(&local(true, 1), None, &[], None, now);
-        book.look(&failing, None, &[], None, now);
+        book.add_changes(&local(true, 1), None, &[], None, now);
+        book.add_changes(&failing, None, &[], None, now);
         let (way, event) = book.due(now).pop().unwrap();
-        book.sent(way, &event.id, Ok(()), now);
+        book.note_attempt(way, &event.id, Ok(()), now);
         assert_eq!(kinds(&book).len(), 0);
     }
 
@@ -495,13 +505,13 @@ mod tests {
         let problem = || ("refused".to_owned(), "correct it".to_owned());
         let mut both = local(false, 1);
         both.hooks.event_webhook = Some("http://127.0.0.1:1".to_owned());
-        both.problems.insert(EventReceiver::Webhook.work().to_owned(), problem());
-        book.look(&both, None, &[], None, at(0));
+        both.problems.insert(EventReceiver::Webhook.retry_name().to_owned(), problem());
+        book.add_changes(&both, None, &[], None, at(0));
         assert_eq!(book.waiting.keys().copied().collect::<Vec<_>>(), [EventReceiver::Command]);
         for number in 0..WAITING {
             both.problems.insert(format!("write file {number}"), problem());
         }
-        book.look(&both, None, &[], None, at(1));
+        book.add_changes(&both, None, &[], None, at(1));
         assert!(book.waiting.values().all(|queue| queue.len() == WAITING));
     }
 }

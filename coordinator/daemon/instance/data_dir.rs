@@ -18,9 +18,9 @@ use crate::postgres::{Paths, controldata, paths, progress};
 use crate::settings::Settings;
 
 /// Timeout for one read. After it, the previous result is used.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum age of a result while the server answers.
-const LATELY: Duration = Duration::from_secs(3);
+const MAX_AGE: Duration = Duration::from_secs(3);
 /// The maximum age if there is little free space, or if the directory could not be read.
 const JUST_NOW: Duration = Duration::from_millis(500);
 
@@ -56,7 +56,7 @@ pub struct DataDirReading {
     /// A socket or named pipe in the directory.
     pub special_file: Option<String>,
     /// Free space for Postgres.
-    room: FreeSpace,
+    free_space: FreeSpace,
 }
 
 /// Whether the data directory has files.
@@ -74,39 +74,39 @@ pub enum DataDirContents {
 #[derive(Debug, Default)]
 pub struct DataDirReader {
     found: Option<(Moment, DataDirReading)>,
-    looking: JoinSet<DataDirReading>,
+    reading: JoinSet<DataDirReading>,
     since: Moment,
     /// The data changed after the current read had started.
     stale: bool,
     /// The last known free space. It is kept when the other results are discarded.
-    room: FreeSpace,
+    free_space: FreeSpace,
 }
 
 impl DataDirReader {
     /// Reads the directory again if the last result is old, or if `now` is true.
-    pub async fn look(&mut self, paths: &Paths, now: bool) {
+    pub async fn refresh(&mut self, paths: &Paths, now: bool) {
         let at = Moment::now();
-        let before = self.room;
+        let before = self.free_space;
         let readable =
-            self.found().is_none_or(|found| !matches!(found.contents, DataDirContents::Unreadable(_)));
-        let lately = if before == FreeSpace::Enough && readable { LATELY } else { JUST_NOW };
+            self.last_result().is_none_or(|found| !matches!(found.contents, DataDirContents::Unreadable(_)));
+        let lately = if before == FreeSpace::Enough && readable { MAX_AGE } else { JUST_NOW };
         if !now && self.found.as_ref().is_some_and(|(seen, _)| at.since(*seen) < lately) {
             return;
         }
         loop {
             // Only one read at a time, because reads that hang would use up all threads.
-            if self.looking.is_empty() {
+            if self.reading.is_empty() {
                 let paths = paths.clone();
-                self.looking.spawn_blocking(move || read(&paths, before));
+                self.reading.spawn_blocking(move || read(&paths, before));
                 (self.since, self.stale) = (Moment::now(), false);
             }
             // If a read hangs, later cycles check it without waiting.
-            let patience = if at.since(self.since) > PATIENCE { Duration::ZERO } else { PATIENCE };
-            match tokio::time::timeout(patience, self.looking.join_next()).await {
+            let time_limit = if at.since(self.since) > TIMEOUT { Duration::ZERO } else { TIMEOUT };
+            match tokio::time::timeout(time_limit, self.reading.join_next()).await {
                 Ok(Some(Ok(_))) if self.stale => {}
                 Ok(Some(Ok(found))) => {
-                    found.room.tell(self.room, paths);
-                    self.room = found.room;
+                    found.free_space.log_change(self.free_space, paths);
+                    self.free_space = found.free_space;
                     self.found = Some((self.since, found));
                     return;
                 }
@@ -123,17 +123,17 @@ impl DataDirReader {
 
     /// Returns true if the volume is full.
     pub fn is_full(&self) -> bool {
-        self.room.is_nothing()
+        self.free_space.is_exhausted()
     }
 
     /// The last result.
-    pub fn found(&self) -> Option<&DataDirReading> {
+    pub fn last_result(&self) -> Option<&DataDirReading> {
         self.found.as_ref().map(|(_, found)| found)
     }
 
     /// How long the current read has been running.
-    pub fn hangs(&self) -> Duration {
-        if self.looking.is_empty() { Duration::ZERO } else { Moment::now().since(self.since) }
+    pub fn read_duration(&self) -> Duration {
+        if self.reading.is_empty() { Duration::ZERO } else { Moment::now().since(self.since) }
     }
 }
 
@@ -164,7 +164,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         vanished: UnfinishedWork::Vanished.read(paths).ok().flatten(),
         version: paths.data_dir.join("PG_VERSION").exists(),
         special_file: paths::special_file(&paths.data_dir),
-        room: FreeSpace::look(paths, before),
+        free_space: FreeSpace::refresh(paths, before),
     }
 }
 
@@ -198,11 +198,11 @@ pub enum FreeSpace {
 
 impl FreeSpace {
     /// Returns the current free space. `before` is the previous result.
-    pub fn look(paths: &Paths, before: Self) -> Self {
+    pub fn refresh(paths: &Paths, before: Self) -> Self {
         let places = [paths.data_dir.clone(), paths.data_dir.join("pg_wal")];
         places
             .iter()
-            .filter_map(|place| free(place))
+            .filter_map(|place| free_bytes(place))
             .map(|free| Self::of(free, before))
             .min()
             .unwrap_or_default()
@@ -218,32 +218,32 @@ impl FreeSpace {
     }
 
     /// Returns true if the volume is full.
-    pub fn is_nothing(self) -> bool {
+    pub fn is_exhausted(self) -> bool {
         self == Self::Nothing
     }
 
     /// Logs when the volume becomes full, and when it has space again.
-    pub fn tell(self, before: Self, paths: &Paths) {
+    pub fn log_change(self, before: Self, paths: &Paths) {
         let place = paths.data_dir.display();
-        if self.is_nothing() && !before.is_nothing() {
+        if self.is_exhausted() && !before.is_exhausted() {
             tracing::error!(
                 "no room is left where Postgres writes ({place}, or its pg_wal): make room beside the data directory or enlarge its \
                  volume; matriarchctl quarantine list shows what old copies take. Remove nothing inside the data directory by hand"
             );
-        } else if before.is_nothing() && !self.is_nothing() {
+        } else if before.is_exhausted() && !self.is_exhausted() {
             tracing::info!("there is room again where Postgres writes ({place})");
         }
     }
 }
 
 /// Free bytes for an ordinary user. `None` if the file system does not say.
-fn free(place: &Path) -> Option<u64> {
+fn free_bytes(place: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(place).ok()?;
     (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// A disk counts as failed after at least this time without an answer (F108).
-const HUNG: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Instance {
     /// The last read of the data directory.
@@ -252,21 +252,21 @@ impl Instance {
     }
 
     /// Discards the last read, because files have changed.
-    pub fn rewritten(&mut self) {
+    pub fn invalidate(&mut self) {
         self.disk.forget();
     }
 
     /// The current state of the data directory.
     pub fn data(&self, settings: &Settings, unfinished: Option<Unfinished>) -> DataDirState {
         let dir = settings.paths.data_dir.display();
-        let hangs = self.disk.hangs();
-        if hangs >= settings.cluster.ttl.max(HUNG) {
+        let hangs = self.disk.read_duration();
+        if hangs >= settings.cluster.ttl.max(DISK_TIMEOUT) {
             return DataDirState::Unreadable(format!(
                 "{dir}: the disk has not answered for {} s",
                 hangs.as_secs()
             ));
         }
-        let Some(found) = self.disk.found() else { return DataDirState::Unseen };
+        let Some(found) = self.disk.last_result() else { return DataDirState::NotRead };
         match &found.contents {
             DataDirContents::Nothing => return DataDirState::Empty,
             DataDirContents::Unreadable(why) => return DataDirState::Unreadable(format!("{dir}: {why}")),
@@ -331,29 +331,29 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
         let mut disk = DataDirReader::default();
-        while disk.found().is_none() {
-            disk.look(&paths, true).await;
+        while disk.last_result().is_none() {
+            disk.refresh(&paths, true).await;
         }
-        assert_eq!(disk.found().unwrap().contents, DataDirContents::Nothing);
-        assert_eq!(disk.hangs(), Duration::ZERO);
+        assert_eq!(disk.last_result().unwrap().contents, DataDirContents::Nothing);
+        assert_eq!(disk.read_duration(), Duration::ZERO);
         // Reading a named pipe without a writer blocks forever.
         let pipe = paths.beside(".rewind");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::from_raw_mode(0o600)).unwrap();
-        disk.look(&paths, true).await;
+        disk.refresh(&paths, true).await;
         let began = Moment::now();
-        disk.look(&paths, true).await;
-        assert!(Moment::now().since(began) < PATIENCE, "it waits for the disk once");
-        assert!(disk.hangs() > Duration::ZERO && disk.found().is_some());
+        disk.refresh(&paths, true).await;
+        assert!(Moment::now().since(began) < TIMEOUT, "it waits for the disk once");
+        assert!(disk.read_duration() > Duration::ZERO && disk.last_result().is_some());
         drop(std::fs::OpenOptions::new().write(true).open(&pipe).unwrap());
         tokio::time::timeout(Duration::from_secs(10), async {
-            while disk.hangs() > Duration::ZERO {
-                disk.look(&paths, true).await;
+            while disk.read_duration() > Duration::ZERO {
+                disk.refresh(&paths, true).await;
                 tokio::task::yield_now().await;
             }
         })
         .await
         .unwrap();
-        assert!(disk.found().unwrap().rewind.is_some());
+        assert!(disk.last_result().unwrap().rewind.is_some());
     }
 }
 

@@ -9,7 +9,7 @@ use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
 
 use crate::instance::data_dir::DataDirReader;
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
@@ -23,31 +23,31 @@ use crate::settings::Settings;
 /// one is old.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The same, if its WAL position has not changed.
-const CALM: Duration = Duration::from_secs(2);
+const IDLE_QUERY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same, if it has just refused a connection or not answered.
-const DOUBT: Duration = Duration::from_millis(500);
+const QUERY_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// Timeout for one status query. A slower server counts as silent.
-const LOOK: Duration = Duration::from_millis(400);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// After this time without accepting connections, a primary counts as silent. Its open sessions may
 /// still answer while no client can connect (F38). Two connection tests fail in this time.
-const SHUT: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection to a primary is tested.
 const CONNECTION_TEST_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the last status of a primary is valid without an event: almost two checks.
-const ANSWER: Duration = Duration::from_millis(1900);
+const MAX_STATUS_AGE: Duration = Duration::from_millis(1900);
 /// The same if nothing is written. It is as long as the data directory check (`disk`).
-const STILL: Duration = Duration::from_millis(3900);
+const MAX_IDLE_STATUS_AGE: Duration = Duration::from_millis(3900);
 /// Delay before a refused login is tried again.
-const LOGIN: Duration = Duration::from_secs(2);
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay before a silent server is tried again.
-const RETRY: Duration = Duration::from_millis(100);
+const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The local Postgres.
 #[derive(Debug, Default)]
 pub struct Instance {
     postmaster: Option<Arc<Postmaster>>,
     session: Option<Arc<PostgresSession>>,
-    look: Option<(Moment, ServerStatus)>,
+    status: Option<(Moment, ServerStatus)>,
     process: Option<ProcessState>,
     /// Whether the server answers queries and accepts connections.
     health: ServerHealth,
@@ -61,9 +61,9 @@ pub struct Instance {
     wal: WalProgress,
     control: Option<ControlFile>,
     /// The upstream server in the configuration files.
-    following: Option<Option<Upstream>>,
+    upstream: Option<Option<Upstream>>,
     disk: DataDirReader,
-    said: RateLimit,
+    log_limit: RateLimit,
 }
 
 /// Whether the server answers queries and accepts connections.
@@ -115,29 +115,29 @@ impl Instance {
     /// Checks the processes, and queries the server if a postmaster runs.
     pub async fn refresh(&mut self, settings: &Settings) {
         if self.postmaster.is_none() {
-            self.find(settings);
+            self.find_processes(settings);
         }
         self.health.frozen = self.postmaster.as_ref().is_some_and(|postmaster| postmaster.is_frozen());
         if self.health.frozen {
             // Open sessions may still answer, but no client can connect (F38).
-            self.silent(Moment::now());
+            self.note_no_answer(Moment::now());
         } else if self.postmaster.is_some() {
-            self.ask(settings).await;
+            self.query_status(settings).await;
         }
         // If the server answers, the data directory is read less often.
-        self.disk.look(&settings.paths, self.look.is_none()).await;
-        let silent = self.postmaster.is_some() && self.look.is_none();
-        let lingers = silent && self.disk.found().is_some_and(|found| found.lingers);
+        self.disk.refresh(&settings.paths, self.status.is_none()).await;
+        let silent = self.postmaster.is_some() && self.status.is_none();
+        let lingers = silent && self.disk.last_result().is_some_and(|found| found.lingers);
         self.ending.lingering = lingers.then(|| self.ending.lingering.unwrap_or(Moment::now()));
         if self.postmaster.is_none() && self.control.is_none() {
             self.read_control(settings).await;
         }
     }
 
-    fn find(&mut self, settings: &Settings) {
+    fn find_processes(&mut self, settings: &Settings) {
         match process::find(&settings.paths) {
-            Ok(FoundProcesses::Running(postmaster)) => self.started(Arc::new(postmaster), None),
-            Ok(FoundProcesses::Leftovers) => self.process = Some(ProcessState::Remnants),
+            Ok(FoundProcesses::Running(postmaster)) => self.note_start(Arc::new(postmaster), None),
+            Ok(FoundProcesses::Leftovers) => self.process = Some(ProcessState::Leftovers),
             Ok(FoundProcesses::Nothing(_)) => {
                 self.process = Some(ProcessState::Gone);
                 // The server ended before the daemon started, at the latest now.
@@ -146,11 +146,11 @@ impl Instance {
             Err(error) => {
                 // If the processes cannot be listed, keep the last result. An unknown state must
                 // not count as ended.
-                let error = chain(&error);
-                if self.said.news("processes", &error, Moment::now()) {
+                let error = error_chain(&error);
+                if self.log_limit.allows("processes", &error, Moment::now()) {
                     tracing::warn!(error, "the processes of the instance cannot be listed");
                 }
-                self.process.get_or_insert(ProcessState::Remnants);
+                self.process.get_or_insert(ProcessState::Leftovers);
             }
         }
     }
@@ -158,9 +158,13 @@ impl Instance {
     /// Returns true if a healthy primary needs no new status query.
     pub fn quick_check(&self, settings: &Settings) -> bool {
         let now = Moment::now();
-        let stands = if self.wal.unchanged { STILL } else { ANSWER.min(settings.cluster.loop_wait) };
+        let stands = if self.wal.unchanged {
+            MAX_IDLE_STATUS_AGE
+        } else {
+            MAX_STATUS_AGE.min(settings.cluster.loop_wait)
+        };
         let lately = now.since(self.health.last_asked) < stands;
-        let primary = self.look.as_ref().is_some_and(|(_, look)| !look.in_recovery);
+        let primary = self.status.as_ref().is_some_and(|(_, server_status)| !server_status.in_recovery);
         let usable = self.session.as_ref().is_some_and(|session| session.is_usable());
         let runs = self.postmaster.as_ref().is_some_and(|postmaster| !postmaster.is_frozen());
         lately && primary && usable && runs && self.health.refusing_since.is_none()
@@ -170,25 +174,30 @@ impl Instance {
     /// standby, which may have failed.
     pub fn check_interval(&self, waits: bool) -> Duration {
         let lets_in = self.health.refusing_since.is_none() && self.health.locked_out.is_none();
-        match &self.look {
-            Some((_, look)) if self.wal.unchanged && (look.in_recovery || (lets_in && !waits)) => CALM,
+        match &self.status {
+            Some((_, server_status))
+                if self.wal.unchanged && (server_status.in_recovery || (lets_in && !waits)) =>
+            {
+                IDLE_QUERY_INTERVAL
+            }
             Some(_) if lets_in => QUERY_INTERVAL,
-            _ => DOUBT,
+            _ => QUERY_INTERVAL_AFTER_FAILURE,
         }
     }
 
     async fn read_control(&mut self, settings: &Settings) {
-        if self.disk.found().is_none_or(|found| found.head.is_none()) || Moment::now() < self.health.try_again
+        if self.disk.last_result().is_none_or(|found| found.head.is_none())
+            || Moment::now() < self.health.try_again
         {
             return;
         }
         match controldata::read(&settings.paths).await {
             Ok(control) => self.control = Some(control),
             Err(error) => {
-                let error = chain(&error);
+                let error = error_chain(&error);
                 let now = Moment::now();
                 self.health.try_again = now + Duration::from_secs(1);
-                if self.said.news("pg_control", &error, now) {
+                if self.log_limit.allows("pg_control", &error, now) {
                     tracing::warn!(error, "pg_control cannot be read");
                 }
             }
@@ -196,11 +205,11 @@ impl Instance {
     }
 
     /// Notes a postmaster that was started or found.
-    pub fn started(&mut self, postmaster: Arc<Postmaster>, following: Option<Option<Upstream>>) {
-        self.wal.rate = postmaster.recovered().unwrap_or(self.wal.rate);
+    pub fn note_start(&mut self, postmaster: Arc<Postmaster>, following: Option<Option<Upstream>>) {
+        self.wal.rate = postmaster.recovery_rate().unwrap_or(self.wal.rate);
         self.postmaster = Some(postmaster);
         self.process = Some(ProcessState::Postmaster);
-        (self.session, self.look, self.control) = (None, None, None);
+        (self.session, self.status, self.control) = (None, None, None);
         self.wal.timeline = Timeline::default();
         (self.health.silent_since, self.health.misses) = (None, 0);
         self.known = None;
@@ -209,12 +218,12 @@ impl Instance {
         self.health.refusing_since = None;
         self.ending.crashed = None;
         self.health.try_again = Moment(0);
-        self.following = following;
+        self.upstream = following;
         self.disk.forget();
     }
 
     /// Notes that the postmaster ended. Other processes are found by the next check.
-    pub fn ended(&mut self, expected: bool) {
+    pub fn note_end(&mut self, expected: bool) {
         self.forget();
         let now = Moment::now();
         self.ending.down = Some(now);
@@ -224,7 +233,7 @@ impl Instance {
     }
 
     /// Notes a failed job. It may have started a server that took writes and ended.
-    pub fn lost(&mut self) {
+    pub fn note_failed_job(&mut self) {
         self.forget();
         self.ending.down = self.ending.down.map(|_| Moment::now());
     }
@@ -232,13 +241,13 @@ impl Instance {
     /// Discards all results, because the data directory was moved, replaced or rewound.
     pub fn forget(&mut self) {
         let (crashed, down, last_flush) = (self.ending.crashed, self.ending.down, self.wal.last_flush);
-        let (mut disk, said) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.said));
+        let (mut disk, said) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.log_limit));
         disk.forget();
         *self = Self {
             ending: ServerEnding { crashed, down, ..ServerEnding::default() },
             wal: WalProgress { last_flush, rate: self.wal.rate, ..WalProgress::default() },
             disk,
-            said,
+            log_limit: said,
             ..Self::default()
         };
     }
@@ -273,13 +282,13 @@ impl Instance {
     }
 
     /// The last status, with its time.
-    pub fn look(&self) -> Option<&(Moment, ServerStatus)> {
-        self.look.as_ref()
+    pub fn last_status(&self) -> Option<&(Moment, ServerStatus)> {
+        self.status.as_ref()
     }
 
     /// The state of the processes.
     pub fn process(&self) -> ProcessState {
-        self.process.unwrap_or(ProcessState::Remnants)
+        self.process.unwrap_or(ProcessState::Leftovers)
     }
 
     /// Since when the server has not answered queries.
@@ -300,7 +309,7 @@ impl Instance {
     /// When the server last accepted a connection, if it refuses our login and has not answered a
     /// query since this daemon started.
     pub fn serves_others(&self) -> Option<Moment> {
-        self.health.locked_out.as_ref().filter(|_| self.look.is_none()).map(|_| self.health.last_connected)
+        self.health.locked_out.as_ref().filter(|_| self.status.is_none()).map(|_| self.health.last_connected)
     }
 
     /// Returns true if the postmaster was stopped by a signal.
@@ -309,29 +318,31 @@ impl Instance {
     }
 
     /// Returns true if a shutdown waits too long for a standby that does not answer.
-    pub fn lingers(&self) -> bool {
-        self.ending.lingering.is_some_and(|since| Moment::now().since(since) >= start_stop::LINGER)
+    pub fn waits_for_standbys(&self) -> bool {
+        self.ending
+            .lingering
+            .is_some_and(|since| Moment::now().since(since) >= start_stop::STANDBY_WAIT_TIMEOUT)
     }
 
     /// When the postmaster ended unexpectedly.
-    pub fn crashed(&self) -> Option<Moment> {
+    pub fn crashed_at(&self) -> Option<Moment> {
         self.ending.crashed
     }
 
     /// The last known position that was written or received.
-    pub fn written(&self) -> Lsn {
+    pub fn last_position(&self) -> Lsn {
         self.wal.last_flush
     }
 
     /// Stores the end of WAL. It can be much later than the last status, and the time for recovery
     /// is estimated from it.
-    pub fn ended_at(&mut self, end: Option<Lsn>) {
+    pub fn note_wal_end(&mut self, end: Option<Lsn>) {
         self.wal.last_flush = self.wal.last_flush.max(end.unwrap_or_default());
     }
 
     /// Returns true if a standby may have more WAL than it reports.
-    pub fn tells_too_little(&self) -> bool {
-        !self.wal.drained && self.look.as_ref().is_some_and(|(_, look)| look.in_recovery)
+    pub fn may_have_more_wal(&self) -> bool {
+        !self.wal.drained && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
     }
 
     /// When the standby last replayed more WAL.
@@ -340,58 +351,60 @@ impl Instance {
     }
 
     /// When the last postmaster ended, until a new one answers.
-    pub fn down(&self) -> Option<Moment> {
+    pub fn down_since(&self) -> Option<Moment> {
         self.ending.down
     }
 
     /// The upstream of the server. It is read from the configuration files if the server was found
     /// running. The outer `None` means that it is not known. The next call then reads it again.
-    pub fn following(&mut self, read: impl FnOnce() -> Option<Option<Upstream>>) -> Option<Option<Upstream>> {
-        self.following = self.following.take().or_else(read);
-        self.following.clone()
+    pub fn upstream(&mut self, read: impl FnOnce() -> Option<Option<Upstream>>) -> Option<Option<Upstream>> {
+        self.upstream = self.upstream.take().or_else(read);
+        self.upstream.clone()
     }
 
     /// Notes a new upstream in the configuration files.
-    pub fn follows(&mut self, upstream: Option<Upstream>) {
-        self.following = Some(upstream);
+    pub fn set_upstream(&mut self, upstream: Option<Upstream>) {
+        self.upstream = Some(upstream);
         self.disk.forget();
     }
 }
 
 impl Instance {
-    pub(super) async fn ask(&mut self, settings: &Settings) {
+    pub(super) async fn query_status(&mut self, settings: &Settings) {
         // If the session has ended, the server may still run: try a second session.
         for last in [false, true] {
             let now = Moment::now();
-            let Some(session) = self.enter(settings, now).await else { return };
-            match session.look().await {
-                Ok(look) => return self.take_in(settings, look, now).await,
+            let Some(session) = self.connect(settings, now).await else { return };
+            match session.status().await {
+                Ok(server_status) => return self.store_status(settings, server_status, now).await,
                 Err(error) if !last && error.is_end() => self.session = None,
                 Err(error) => {
-                    if let Some(why) = error.fault().filter(|why| self.said.news("look", why, now)) {
+                    if let Some(why) =
+                        error.server_error().filter(|why| self.log_limit.allows("look", why, now))
+                    {
                         tracing::warn!("Postgres does not say how it is: {why}");
                     }
-                    return self.silent(now);
+                    return self.note_no_answer(now);
                 }
             }
         }
     }
 
     /// Returns the current session or a new one. If the login fails, stores the reason.
-    async fn enter(&mut self, settings: &Settings, now: Moment) -> Option<Arc<PostgresSession>> {
+    async fn connect(&mut self, settings: &Settings, now: Moment) -> Option<Arc<PostgresSession>> {
         self.session = self.session.take().filter(|session| session.is_usable());
         if self.session.is_some() {
             return self.session.clone();
         }
         if now < self.health.try_again {
             if self.health.locked_out.is_some() {
-                self.stand_outside(settings, now).await;
+                self.test_connection_only(settings, now).await;
             }
             return None;
         }
         // The first timeout is reported at once, but later tries wait longer. On an overloaded host
         // no answer would be in time otherwise.
-        let terms = SessionTimeouts::after_misses(LOOK, self.health.misses);
+        let terms = SessionTimeouts::after_misses(QUERY_TIMEOUT, self.health.misses);
         match PostgresSession::open(&settings.local(), terms).await {
             Ok(session) => {
                 self.session = Some(Arc::new(session));
@@ -400,46 +413,49 @@ impl Instance {
             }
             Err(error) => match error.refused_login() {
                 Some(why) => match error.login_advice() {
-                    Some(advice) => self.kept_out(format!("{why} ({advice})"), now),
-                    None => self.kept_out(why, now),
+                    Some(advice) => self.note_refused_login(format!("{why} ({advice})"), now),
+                    None => self.note_refused_login(why, now),
                 },
                 None => {
-                    if let Some(why) = error.fault().filter(|why| self.said.news("open", why, now)) {
+                    if let Some(why) =
+                        error.server_error().filter(|why| self.log_limit.allows("open", why, now))
+                    {
                         tracing::warn!("Postgres runs and opens no session: {why}");
                     }
-                    self.silent(now);
+                    self.note_no_answer(now);
                 }
             },
         }
         self.session.clone()
     }
 
-    async fn take_in(&mut self, settings: &Settings, mut look: ServerStatus, now: Moment) {
-        let at = if look.in_recovery { now } else { self.knock(settings, now).await };
-        if self.health.refusing_since.is_some_and(|since| now.since(since) > SHUT) {
-            return self.silent(now);
+    async fn store_status(&mut self, settings: &Settings, mut server_status: ServerStatus, now: Moment) {
+        let at = if server_status.in_recovery { now } else { self.test_connection(settings, now).await };
+        if self.health.refusing_since.is_some_and(|since| now.since(since) > REFUSAL_TIMEOUT) {
+            return self.note_no_answer(now);
         }
         self.health.last_asked = now;
-        self.wal.unchanged = self.look.is_some() && self.wal.last_flush == look.position();
-        self.wal.last_flush = look.position();
-        let streams = look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
-        self.wal.drained |= look.in_recovery && (look.quiet || streams);
-        if look.standby.replayed > self.wal.replayed.1 {
-            self.wal.replayed = (now, look.standby.replayed);
+        self.wal.unchanged = self.status.is_some() && self.wal.last_flush == server_status.position();
+        self.wal.last_flush = server_status.position();
+        let streams =
+            server_status.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+        self.wal.drained |= server_status.in_recovery && (server_status.quiet || streams);
+        if server_status.standby.replayed > self.wal.replayed.1 {
+            self.wal.replayed = (now, server_status.standby.replayed);
         }
         // A standby without a stream reports the timeline of its last restart point, which may be
         // too old for an election. Keep the highest known timeline.
-        look.timeline = look.timeline.max(self.wal.timeline);
-        self.wal.timeline = look.timeline;
-        self.look = Some((at, look));
+        server_status.timeline = server_status.timeline.max(self.wal.timeline);
+        self.wal.timeline = server_status.timeline;
+        self.status = Some((at, server_status));
         (self.health.silent_since, self.health.misses) = (None, 0);
         (self.ending.crashed, self.ending.down) = (None, None);
     }
 
     /// The last time at which the server accepted a new connection, at most `now`.
-    async fn knock(&mut self, settings: &Settings, now: Moment) -> Moment {
+    async fn test_connection(&mut self, settings: &Settings, now: Moment) -> Moment {
         if now.since(self.health.last_connected) >= CONNECTION_TEST_INTERVAL {
-            match status_query::knock(&settings.local(), LOOK).await {
+            match status_query::test_connection(&settings.local(), QUERY_TIMEOUT).await {
                 Ok(()) => (self.health.last_connected, self.health.refusing_since) = (now, None),
                 Err(_) => self.health.refusing_since = self.health.refusing_since.or(Some(now)),
             }
@@ -449,46 +465,46 @@ impl Instance {
 
     /// The server refuses our login but serves clients. A primary stays a primary while its
     /// postmaster runs, so the last status stays valid.
-    fn kept_out(&mut self, why: String, now: Moment) {
-        if self.said.news("login", &why, now) {
+    fn note_refused_login(&mut self, why: String, now: Moment) {
+        if self.log_limit.allows("login", &why, now) {
             tracing::error!(
                 "Postgres runs and does not let matriarch in: {why}. Clients are served; correct \
                  postgresql.authentication.superuser (then reload) or what the server says"
             );
         }
-        let look = self.look.take().map(|(_, look)| look).or(self.known.take());
-        match look.filter(|look| !look.in_recovery) {
-            Some(look) => {
-                self.known = Some(look.clone());
-                self.look = Some((now, look));
+        let server_status = self.status.take().map(|(_, server_status)| server_status).or(self.known.take());
+        match server_status.filter(|server_status| !server_status.in_recovery) {
+            Some(server_status) => {
+                self.known = Some(server_status.clone());
+                self.status = Some((now, server_status));
                 self.health.silent_since = None;
             }
-            None => self.silent(now),
+            None => self.note_no_answer(now),
         }
         // A refused login also shows that the server accepts connections.
         (self.health.last_connected, self.health.refusing_since) = (now, None);
         self.health.locked_out = Some(why);
-        self.health.try_again = now + LOGIN;
+        self.health.try_again = now + LOGIN_RETRY_DELAY;
     }
 
     /// Only tests the connection between two login attempts, because each failed login writes a
     /// line to the server log.
-    async fn stand_outside(&mut self, settings: &Settings, now: Moment) {
-        let at = self.knock(settings, now).await;
-        if self.health.refusing_since.is_some_and(|since| now.since(since) > SHUT) {
-            return self.silent(now);
+    async fn test_connection_only(&mut self, settings: &Settings, now: Moment) {
+        let at = self.test_connection(settings, now).await;
+        if self.health.refusing_since.is_some_and(|since| now.since(since) > REFUSAL_TIMEOUT) {
+            return self.note_no_answer(now);
         }
-        if let Some((seen, _)) = &mut self.look {
+        if let Some((seen, _)) = &mut self.status {
             *seen = at.max(*seen);
         }
     }
 
-    pub(super) fn silent(&mut self, now: Moment) {
-        self.known = self.look.take().map(|(_, look)| look).or(self.known.take());
+    pub(super) fn note_no_answer(&mut self, now: Moment) {
+        self.known = self.status.take().map(|(_, server_status)| server_status).or(self.known.take());
         self.health.locked_out = None;
         self.health.silent_since.get_or_insert(now);
         self.health.misses = self.health.misses.saturating_add(1);
-        self.health.try_again = now + RETRY;
+        self.health.try_again = now + CONNECT_RETRY_DELAY;
     }
 }
 #[cfg(test)]
@@ -502,16 +518,16 @@ mod tests {
             ..Instance::default()
         };
         for (end, written) in [(None, 100), (Some(Lsn(700)), 700), (Some(Lsn(300)), 700)] {
-            instance.ended_at(end);
-            assert_eq!(instance.written(), Lsn(written));
+            instance.note_wal_end(end);
+            assert_eq!(instance.last_position(), Lsn(written));
         }
     }
 
     #[test]
     fn an_upstream_that_is_not_known_is_read_again() {
         let mut instance = Instance::default();
-        assert_eq!(instance.following(|| None), None);
-        assert_eq!(instance.following(|| Some(None)), Some(None));
-        assert_eq!(instance.following(|| None), Some(None));
+        assert_eq!(instance.upstream(|| None), None);
+        assert_eq!(instance.upstream(|| Some(None)), Some(None));
+        assert_eq!(instance.upstream(|| None), Some(None));
     }
 }

@@ -21,7 +21,7 @@ use crate::postgres::controldata::DbState;
 use crate::postgres::replication::TimelineSwitch;
 use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{
-    Paths, Postmaster, conf, controldata, files, off_loop, replication, start_stop, waldump,
+    Paths, Postmaster, conf, controldata, files, replication, run_blocking, start_stop, waldump,
 };
 use crate::settings::Settings;
 
@@ -60,19 +60,20 @@ pub async fn standby_conf(
     let mut mode = conf.parameters.get("archive_mode").cloned();
     let paths = settings.paths.clone();
     // The mode may be in the operator's own files. Reading them takes time, so only if it matters.
-    if mode.is_none() && off_loop(move || unarchived(&paths)).await.map_or(true, |left| !left.is_empty()) {
+    if mode.is_none() && run_blocking(move || unarchived(&paths)).await.map_or(true, |left| !left.is_empty())
+    {
         mode = read_parameter(&settings.paths, "archive_mode").await;
     }
     if mode.as_deref() == Some("on") {
         let configured = conf.parameters.get(KEEP).and_then(|size| quantity::mebibytes(size));
         let (paths, reserve) = (settings.paths.clone(), settings.postgres.matriarch.min_free_space);
-        let room = match off_loop(move || room(&paths, reserve)).await {
+        let room = match run_blocking(move || wal_space_mb(&paths, reserve)).await {
             Ok(room) => room,
             Err(error) => {
                 // The archive may still lack WAL, so the present value stays.
                 tracing::warn!("it is not known if this server has WAL that the archive lacks: {error}");
                 let paths = settings.paths.clone();
-                let written = off_loop(move || replication::settings(&paths)).await.unwrap_or_default();
+                let written = run_blocking(move || replication::settings(&paths)).await.unwrap_or_default();
                 written.get(KEEP).and_then(|size| quantity::mebibytes(size))
             }
         };
@@ -85,7 +86,7 @@ pub async fn standby_conf(
 
 /// Returns how much WAL fits on the disk, in MB. `None` if everything is archived. Rounded down to
 /// GB, so that it does not change all the time.
-fn room(paths: &Paths, reserve: u64) -> std::io::Result<Option<u64>> {
+fn wal_space_mb(paths: &Paths, reserve: u64) -> std::io::Result<Option<u64>> {
     if unarchived(paths)?.is_empty() {
         return Ok(None);
     }
@@ -100,12 +101,12 @@ pub type ArchiveBacklog = Vec<String>;
 /// Archives WAL that this server wrote as primary, now that it is a standby. Postgres does not do
 /// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
 /// true if the archive has just taken the last one.
-pub async fn catch_up(context: &JobContext, before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
+pub async fn archive_backlog(context: &JobContext, before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
     let retries = &context.retries;
     let paths = context.settings.paths.clone();
     let (looked, of) = (paths.clone(), paths.clone());
     let is_standby = move || of.standby_signal().exists();
-    let waiting = match off_loop(move || unarchived(&looked)).await {
+    let waiting = match run_blocking(move || unarchived(&looked)).await {
         Ok(waiting) => waiting,
         Err(error) => {
             retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
@@ -131,7 +132,7 @@ pub async fn catch_up(context: &JobContext, before: ArchiveBacklog) -> (ArchiveB
         let is_done = waiting.is_empty();
         return (waiting, is_done);
     };
-    let lost = gone(&paths, &before).await;
+    let lost = removed_unarchived(&paths, &before).await;
     if !lost.is_empty() {
         let what = format!("{} was never archived, and Postgres has removed it", lost.join(", "));
         tracing::error!(
@@ -171,20 +172,20 @@ pub async fn catch_up(context: &JobContext, before: ArchiveBacklog) -> (ArchiveB
 }
 
 /// Returns the files that Postgres removed before they were archived.
-async fn gone(paths: &Paths, names: &[String]) -> Vec<String> {
+async fn removed_unarchived(paths: &Paths, names: &[String]) -> Vec<String> {
     let (wal, names) = (paths.wal(), names.to_vec());
     let is_gone = move |name: &String| {
         !wal.join(name).exists() && !wal.join("archive_status").join(format!("{name}.done")).exists()
     };
-    off_loop(move || Ok(names.into_iter().filter(is_gone).collect())).await.unwrap_or_default()
+    run_blocking(move || Ok(names.into_iter().filter(is_gone).collect())).await.unwrap_or_default()
 }
 
 /// Archives the remaining WAL of a stopped server before its data directory is replaced. Stops if
 /// the archive does not answer.
-pub async fn before_replacing(context: &JobContext) {
+pub async fn archive_before_replacement(context: &JobContext) {
     let paths = &context.settings.paths;
     let looked = paths.clone();
-    let waiting = off_loop(move || unarchived(&looked)).await.unwrap_or_default();
+    let waiting = run_blocking(move || unarchived(&looked)).await.unwrap_or_default();
     if waiting.is_empty() {
         return;
     }
@@ -204,7 +205,7 @@ pub async fn before_replacing(context: &JobContext) {
 
 /// Archives the last checkpoint of a primary that becomes part of a standby cluster. Postgres does
 /// not archive it. Without it, a site that reads only the archive would diverge from this cluster.
-pub async fn last_checkpoint(context: &JobContext) {
+pub async fn archive_last_checkpoint(context: &JobContext) {
     let paths = &context.settings.paths;
     let Ok(control) = controldata::read(paths).await else { return };
     if control.state != DbState::ShutDown {
@@ -237,14 +238,14 @@ pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
     let paths = context.settings.paths.clone();
     let (wal, mode) = (paths.wal(), files::mode_for(&paths.data_dir));
     // After a rewind, `pg_wal` also has segments that this server wrote itself.
-    let is_copy = off_loop(move || {
+    let is_copy = run_blocking(move || {
         Ok(paths.data_dir.join("backup_label").try_exists()?
             && UnfinishedWork::Rewind.read(&paths)?.is_none_or(|mark| mark.log.is_none()))
     });
     if !is_copy.await? || setting(context, "archive_mode").await.as_deref() == Some("always") {
         return Ok(());
     }
-    off_loop(move || {
+    run_blocking(move || {
         let status = wal.join("archive_status");
         if !status.is_dir() {
             return Ok(());
@@ -306,9 +307,9 @@ pub async fn hide_foreign_timeline(
         hidden = fetch_history(paths, command, next).await?.map(|_| next);
     }
     let mark = paths.data_dir.join(SKIP_HISTORY);
-    let Some(number) = hidden else { return off_loop(move || files::remove(&mark).map(drop)).await };
+    let Some(number) = hidden else { return run_blocking(move || files::remove(&mark).map(drop)).await };
     let mode = files::mode_for(&paths.data_dir);
-    off_loop(move || files::write(&mark, b"", mode)).await?;
+    run_blocking(move || files::write(&mark, b"", mode)).await?;
     let name = format!("{number:08X}.history");
     tracing::warn!(
         "the archive has {name}, but this standby cannot follow that timeline, or the leader is not on it"
@@ -320,12 +321,13 @@ pub async fn hide_foreign_timeline(
 /// Reads the history of a timeline from the archive. `None` if it is not there, or does not come.
 async fn fetch_history(paths: &Paths, command: &str, number: u32) -> io::Result<Option<Vec<TimelineSwitch>>> {
     let (file, removed) = (paths.data_dir.join(SKIP_HISTORY), paths.data_dir.join(SKIP_HISTORY));
-    off_loop(move || files::remove(&removed)).await?;
-    let fetched = shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(HUNG).await;
+    run_blocking(move || files::remove(&removed)).await?;
+    let fetched =
+        shell(paths, command, &format!("{number:08X}.history"), SKIP_HISTORY).run(TIMEOUT_PER_FILE).await;
     if !fetched.is_ok_and(|output| output.code == Some(0)) {
         return Ok(None);
     }
-    let text = off_loop(move || fs::read(&file)).await.ok();
+    let text = run_blocking(move || fs::read(&file)).await.ok();
     Ok(text.map(|text| replication::parse_history(&String::from_utf8_lossy(&text))))
 }
 
@@ -342,9 +344,9 @@ pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -
     let control = controldata::read(&settings.paths).await?;
     let (mut conf, _) = settings.standby_conf(None, &control.limits);
     conf.parameters.remove(RESTORE);
-    let checked = whole(&command, control.wal_segment_size);
+    let checked = with_size_check(&command, control.wal_segment_size);
     conf.recovery.get_or_insert_default().insert(RESTORE.to_owned(), checked);
-    if conf::put(&settings.paths, &conf).await?.any() {
+    if conf::write_async(&settings.paths, &conf).await?.needs_reload() {
         tracing::info!(
             "the last promotion failed: during this one a file that is torn in the archive counts as missing"
         );
@@ -356,15 +358,15 @@ pub async fn reject_damaged_wal(context: &JobContext, postmaster: &Postmaster) -
 /// Returns a `restore_command` that fails if a WAL segment does not have this size, in bytes.
 /// History files have a dot in their name and are not checked. The line break ends a comment in the
 /// command.
-fn whole(command: &str, size: u64) -> String {
+fn with_size_check(command: &str, size: u64) -> String {
     format!("({command}\n) && case %f in *.*) ;; *) test $(wc -c < \"%p\") -eq {size} ;; esac")
 }
 
 /// Time limit for one archive or restore command.
-pub(super) const ARCHIVE: Duration = Duration::from_secs(600);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time limit for `postgres -C`.
-const READING: Duration = Duration::from_secs(10);
+const READ_PARAMETER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a parameter from the files of a stopped server, including `postgresql.base.conf` and
 /// `ALTER SYSTEM`. Returns `None` if it is empty or cannot be read.
@@ -373,12 +375,12 @@ pub async fn read_parameter(paths: &Paths, name: &str) -> Option<String> {
         .args(["-C", name])
         .args(paths.server_arguments(&paths.conf()))
         .in_c_locale();
-    let said = read.succeed(READING).await.ok()?.text();
+    let said = read.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
     Some(said.trim_end().to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Time limit for one file if others wait, because an archive that hangs must not delay a repair.
-const HUNG: Duration = Duration::from_secs(60);
+const TIMEOUT_PER_FILE: Duration = Duration::from_secs(60);
 /// Number of failures in a row after which the archive counts as unavailable.
 const FAILURES: u32 = 3;
 
@@ -411,7 +413,8 @@ pub async fn archive_ready(
     may: impl Fn() -> bool,
 ) -> Result<Vec<String>, RewindError> {
     let at = paths.clone();
-    let names = off_loop(move || unarchived(&at)).await.map_err(failed("listing the segments to archive"))?;
+    let names =
+        run_blocking(move || unarchived(&at)).await.map_err(failed("listing the segments to archive"))?;
     let status = paths.wal().join("archive_status");
     let (mut left, mut failures) = (Vec::new(), 0);
     for name in names {
@@ -419,7 +422,8 @@ pub async fn archive_ready(
             left.push(name);
             continue;
         }
-        let done = shell(paths, archive_command, &name, &format!("pg_wal/{name}")).run(HUNG).await;
+        let done =
+            shell(paths, archive_command, &name, &format!("pg_wal/{name}")).run(TIMEOUT_PER_FILE).await;
         let done = done.is_ok_and(|output| output.code == Some(0));
         if !done && !is_archived(paths, restore_command, &name).await {
             failures += 1;
@@ -428,7 +432,7 @@ pub async fn archive_ready(
         }
         failures = 0;
         let (from, to) = (status.join(format!("{name}.ready")), status.join(format!("{name}.done")));
-        let marked = off_loop(move || match files::rename(&from, &to) {
+        let marked = run_blocking(move || match files::rename(&from, &to) {
             // Postgres was promoted meanwhile and has archived the file itself.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             marked => marked,
@@ -443,9 +447,9 @@ pub async fn archive_ready(
 async fn is_archived(paths: &Paths, restore_command: Option<&str>, name: &str) -> bool {
     const COPY: &str = "matriarch.archived";
     let Some(command) = restore_command.filter(|command| !command.is_empty()) else { return false };
-    let restored = shell(paths, command, name, &format!("pg_wal/{COPY}")).run(HUNG).await;
+    let restored = shell(paths, command, name, &format!("pg_wal/{COPY}")).run(TIMEOUT_PER_FILE).await;
     let (ours, theirs) = (paths.wal().join(name), paths.wal().join(COPY));
-    let same = off_loop(move || {
+    let same = run_blocking(move || {
         let same = fs::read(&ours).and_then(|ours| Ok(ours == fs::read(&theirs)?));
         files::remove(&theirs)?;
         same
@@ -454,7 +458,7 @@ async fn is_archived(paths: &Paths, restore_command: Option<&str>, name: &str) -
 }
 
 /// Time limit for the question if the archive has a file.
-const QUESTION: Duration = Duration::from_secs(120);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns true if the archive has this file. It is fetched to `to`, and removed again.
 ///
@@ -462,8 +466,8 @@ const QUESTION: Duration = Duration::from_secs(120);
 /// If the tool does not say that the file is missing. pgBackRest and Barman end with status 1
 /// then, and WAL-G with 74.
 pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow::Result<bool> {
-    let output = shell(paths, fetch, name, &to.display().to_string()).run(QUESTION).await?;
-    off_loop(move || files::remove(&to)).await?;
+    let output = shell(paths, fetch, name, &to.display().to_string()).run(LOOKUP_TIMEOUT).await?;
+    run_blocking(move || files::remove(&to)).await?;
     ensure!(matches!(output.code, Some(0 | 1 | 74)), "the archive cannot be read: {}", output.tail());
     Ok(output.code == Some(0))
 }
@@ -475,7 +479,7 @@ pub async fn has(paths: &Paths, fetch: &str, name: &str, to: PathBuf) -> anyhow:
 /// If the copy fails. No part of it stays then.
 pub async fn copy_segment(paths: &Paths, name: &str, to: PathBuf) -> anyhow::Result<bool> {
     let segment = paths.wal().join(name);
-    let copied = off_loop(move || {
+    let copied = run_blocking(move || {
         // A checkpoint renames a segment before it recycles it.
         let is_whole = match fs::copy(&segment, &to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !segment.try_exists()? => Ok(false),
@@ -491,11 +495,11 @@ pub async fn copy_segment(paths: &Paths, name: &str, to: PathBuf) -> anyhow::Res
 
 /// Archives one WAL segment. Returns false if the command fails.
 pub async fn archive(paths: &Paths, archive_command: &str, segment: &str) -> Result<bool, RewindError> {
-    Ok(archiver(paths, archive_command, segment).run(ARCHIVE).await?.code == Some(0))
+    Ok(command_for_wal_file(paths, archive_command, segment).run(COMMAND_TIMEOUT).await?.code == Some(0))
 }
 
 /// Creates an archive or restore command for a file in `pg_wal`.
-pub(super) fn archiver(paths: &Paths, command: &str, segment: &str) -> Program {
+pub(super) fn command_for_wal_file(paths: &Paths, command: &str, segment: &str) -> Program {
     shell(paths, command, segment, &format!("pg_wal/{segment}"))
 }
 
@@ -529,7 +533,7 @@ mod tests {
             std::fs::write(dir.path().join(name), vec![0; length]).unwrap();
             let command = format!("cp {}/%f %p # as ever", dir.path().display());
             let to = dir.path().join("to").display().to_string();
-            let command = whole(&command, 100).replace("%f", name).replace("%p", &to);
+            let command = with_size_check(&command, 100).replace("%f", name).replace("%p", &to);
             std::process::Command::new("sh").args(["-c", &command]).status().unwrap().success()
         };
         assert!(restores("000000010000000000000003", 100));
@@ -554,7 +558,8 @@ mod archive_tests {
 
     #[test]
     fn archive_commands_get_their_placeholders() {
-        let program = archiver(&Paths::new("/d"), "cp %p /a/%f # 100%% %x", "000000010000000000000003");
+        let program =
+            command_for_wal_file(&Paths::new("/d"), "cp %p /a/%f # 100%% %x", "000000010000000000000003");
         let text = format!("{program:?}");
         assert!(
             text.contains("cp pg_wal/000000010000000000000003 /a/000000010000000000000003 # 100% %x"),

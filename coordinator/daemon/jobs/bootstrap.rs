@@ -20,11 +20,11 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::start_stop::wait_ready;
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{
-    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, off_loop, parameters, paths,
+    ConnectTarget, Postmaster, conf, conninfo, controldata, files, initdb, parameters, paths, run_blocking,
 };
 
 /// Time limit for creating a role.
-const ROLE: Duration = Duration::from_secs(30);
+const CREATE_ROLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the new cluster as primary, while this node holds the leader lease.
 pub async fn first_start(context: &JobContext, epoch: Epoch) -> anyhow::Result<JobEffect> {
@@ -65,7 +65,7 @@ async fn complete(context: &JobContext, bootstraps: bool) -> anyhow::Result<()> 
     }
     make_roles(context, &settings.local()).await?;
     let paths = settings.paths.clone();
-    off_loop(move || UnfinishedWork::Bootstrap.clear(&paths)).await?;
+    run_blocking(move || UnfinishedWork::Bootstrap.clear(&paths)).await?;
     Ok(())
 }
 
@@ -77,10 +77,11 @@ pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget)
     }
     let session = PostgresSession::open(
         server,
-        SessionTimeouts { statement_timeout: ROLE, ..SessionTimeouts::default() },
+        SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() },
     )
     .await?;
-    initdb::ensure(&session, &superuser.username, superuser.password.as_ref(), &["SUPERUSER"]).await?;
+    initdb::create_or_alter_role(&session, &superuser.username, superuser.password.as_ref(), &["SUPERUSER"])
+        .await?;
     Ok(())
 }
 
@@ -88,21 +89,26 @@ pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget)
 async fn make_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
     let session = PostgresSession::open(
         server,
-        SessionTimeouts { statement_timeout: ROLE, ..SessionTimeouts::default() },
+        SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() },
     )
     .await?;
     let postgresql = &context.settings.node.postgresql;
     let superuser = &postgresql.roles.superuser;
     let replication = &postgresql.roles.replication;
     if replication.username != superuser.username {
-        initdb::ensure(&session, &replication.username, replication.password.as_ref(), &["REPLICATION"])
-            .await?;
+        initdb::create_or_alter_role(
+            &session,
+            &replication.username,
+            replication.password.as_ref(),
+            &["REPLICATION"],
+        )
+        .await?;
     }
     if let Some(rewind) =
         postgresql.roles.rewind.as_ref().filter(|rewind| rewind.username != superuser.username)
     {
         if rewind.username != replication.username {
-            initdb::ensure(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
+            initdb::create_or_alter_role(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
         }
         initdb::grant_rewind(&session, &rewind.username).await?;
     }
@@ -123,13 +129,13 @@ async fn post_bootstrap(context: &JobContext, command: &str) -> anyhow::Result<(
     program
         .arg(dsn)
         .env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0")
-        .succeed(operator_command::FILLING)
+        .succeed(operator_command::POST_BOOTSTRAP_TIMEOUT)
         .await?;
     Ok(())
 }
 
 /// Time between two checks of a recovering server.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The parameters that set a recovery target.
 const TARGETS: [&str; 5] = [
     "recovery_target",
@@ -154,8 +160,8 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let superuser = &settings.node.postgresql.roles.superuser.username;
     let lines = format!("local all \"{superuser}\" trust\n");
     let file = hba.clone();
-    off_loop(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
-    conf::put(&settings.paths, &wanted).await?;
+    run_blocking(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
+    conf::write_async(&settings.paths, &wanted).await?;
     let pauses = asked && pauses_at(&recovery_target(context).await);
     loop {
         let mut wanted = wanted.clone();
@@ -169,7 +175,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         if pauses {
             // A readable standby needs settings at least as large as the old primary's. Replace
             // `shutdown` with `pause`, because a stopped server could not be read.
-            conf::raise(&mut wanted.parameters, &controldata::read(&settings.paths).await?.limits);
+            conf::raise_to_primary(&mut wanted.parameters, &controldata::read(&settings.paths).await?.limits);
             over.push((ACTION.to_owned(), "pause".to_owned()));
             if let Some(configured) = wanted.parameters.get("unix_socket_directories") {
                 sockets = format!("{sockets},{configured}");
@@ -180,7 +186,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         // recovery.
         over.push(("hot_standby".to_owned(), if pauses { "on" } else { "off" }.to_owned()));
         let postmaster = start_stop::start_restored(context, &wanted, over, epoch).await?;
-        wait_ready(&settings.paths, &postmaster, operator_command::FILLING)
+        wait_ready(&settings.paths, &postmaster, operator_command::POST_BOOTSTRAP_TIMEOUT)
             .await
             .context("the restored server did not recover")?;
         // The socket is in the data directory, whose path may be too long for a socket address.
@@ -194,9 +200,9 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         if ended {
             bootstrap::make_superuser(context, &target).await?;
         }
-        start_stop::halt_restored(context, &postmaster).await?;
+        start_stop::stop_restored(context, &postmaster).await?;
         if ended {
-            return Ok(off_loop(move || files::remove(&hba).map(drop)).await?);
+            return Ok(run_blocking(move || files::remove(&hba).map(drop)).await?);
         }
     }
 }
@@ -229,11 +235,11 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
     let mut told = false;
     loop {
         if let Ok(session) = PostgresSession::open(target, SessionTimeouts::default()).await {
-            let look = session.look().await.ok();
-            if look.as_ref().is_some_and(|look| !look.in_recovery) {
+            let server_status = session.status().await.ok();
+            if server_status.as_ref().is_some_and(|server_status| !server_status.in_recovery) {
                 return Ok(true);
             }
-            if look.is_some_and(|look| look.standby.replay_paused) && !told {
+            if server_status.is_some_and(|server_status| server_status.standby.replay_paused) && !told {
                 let limits = controldata::read(&settings.paths).await?.limits;
                 if parameters::are_lower(&session, &limits).await? {
                     return Ok(false);
@@ -249,7 +255,7 @@ async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow
                 );
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -265,12 +271,12 @@ pub async fn bootstrap(context: &JobContext, method: &CustomMethod) -> anyhow::R
         .args(given.iter().filter(|_| !method.no_params))
         .args(&method.arguments);
     program
-        .succeed(operator_command::FILLING)
+        .succeed(operator_command::POST_BOOTSTRAP_TIMEOUT)
         .await
         .with_context(|| format!("the bootstrap method {} failed", method.name))?;
-    settle(context).await?;
+    finish_directory(context).await?;
     note_recovery(context, method).await?;
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Creates a replica with the operator's command, from a server or from a backup.
@@ -314,13 +320,13 @@ pub async fn clone(
         if let Some(passfile) = passfile {
             program = program.env("PGPASSFILE", passfile);
         }
-        program.succeed(operator_command::FILLING).await?;
-        let found = settle(context).await?;
+        program.succeed(operator_command::POST_BOOTSTRAP_TIMEOUT).await?;
+        let found = finish_directory(context).await?;
         if let Some(system_id) = system_id.filter(|system_id| *system_id != found) {
             anyhow::bail!("it made system identifier {found}, the cluster has {system_id}");
         }
         let paths = settings.paths.clone();
-        off_loop(move || {
+        run_blocking(move || {
             // Make the copy a standby at once, even if its control file is that of a primary.
             files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir))?;
             UnfinishedWork::Bootstrap.clear(&paths)
@@ -328,14 +334,16 @@ pub async fn clone(
         .await?;
         // A method that needs no leader restores a backup.
         if method.no_leader {
-            quarantine_worker::restored(context).await;
+            quarantine_worker::note_restored_backup(context).await;
         }
-        Ok(JobEffect::OtherData)
+        Ok(JobEffect::DataReplaced)
     };
     match made.await {
         Ok(gain) => Ok(gain),
         Err(error) => {
-            clear_away(context).await.context("and its files could not be moved to the quarantine")?;
+            quarantine_leftovers(context)
+                .await
+                .context("and its files could not be moved to the quarantine")?;
             Err(error)
         }
     }
@@ -347,7 +355,7 @@ async fn login(context: &JobContext, host: &str, port: u16) -> anyhow::Result<(S
     let source = settings.source(host, port);
     let pgpass = settings.paths.pgpass.clone();
     let login = source.clone();
-    let written = off_loop(move || conninfo::write_pgpass(&pgpass, &[&login])).await?;
+    let written = run_blocking(move || conninfo::write_pgpass(&pgpass, &[&login])).await?;
     let passfile = written.then(|| settings.paths.pgpass.clone());
     Ok((conninfo::Conninfo::to(&source, passfile.as_deref()).text(settings.version), passfile))
 }
@@ -355,7 +363,7 @@ async fn login(context: &JobContext, host: &str, port: u16) -> anyhow::Result<(S
 /// Checks that the data directory is empty, and marks it as unfinished.
 async fn begin(context: &JobContext, what: String) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
-    off_loop(move || {
+    run_blocking(move || {
         if !data_dir::is_empty(&paths)? {
             return Err(std::io::Error::other("the data directory is not empty"));
         }
@@ -368,10 +376,10 @@ async fn begin(context: &JobContext, what: String) -> anyhow::Result<()> {
 
 /// Checks that the command created a data directory, adds the configuration files, and syncs it.
 /// Returns its system identifier.
-async fn settle(context: &JobContext) -> anyhow::Result<dcs::SystemId> {
+async fn finish_directory(context: &JobContext) -> anyhow::Result<dcs::SystemId> {
     let paths = context.settings.paths.clone();
     let control = controldata::read(&paths).await.context("it left no data directory of this Postgres")?;
-    off_loop(move || {
+    run_blocking(move || {
         conf::restore_copies(&paths).map_err(std::io::Error::other)?;
         let mut places = paths::outside_links(&paths.data_dir)?;
         places.push(paths.data_dir.clone());
@@ -384,9 +392,9 @@ async fn settle(context: &JobContext) -> anyhow::Result<dcs::SystemId> {
 
 /// Moves what a failed command left to the quarantine, so that the next command finds an empty
 /// directory.
-async fn clear_away(context: &JobContext) -> anyhow::Result<()> {
+async fn quarantine_leftovers(context: &JobContext) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
-    let left = off_loop(move || match data_dir::is_empty(&paths)? {
+    let left = run_blocking(move || match data_dir::is_empty(&paths)? {
         true => UnfinishedWork::Bootstrap.clear(&paths).map(|_| None),
         false => data_dir::identity(&paths.data_dir).map(Some),
     });
@@ -403,10 +411,10 @@ async fn clear_away(context: &JobContext) -> anyhow::Result<()> {
 async fn note_recovery(context: &JobContext, method: &CustomMethod) -> anyhow::Result<()> {
     let (paths, wanted) = (context.settings.paths.clone(), method.recovery_conf.clone());
     let what = format!("bootstrap by {}", method.name);
-    off_loop(move || {
+    run_blocking(move || {
         if let Some(wanted) = wanted {
             let lower = wanted.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
-            conf::ask_recovery(&paths, &lower).map_err(std::io::Error::other)?;
+            conf::set_recovery(&paths, &lower).map_err(std::io::Error::other)?;
         }
         match paths.recovery_signal().exists() {
             true => UnfinishedWork::Bootstrap

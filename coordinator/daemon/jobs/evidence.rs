@@ -18,19 +18,19 @@ use crate::jobs::{JobContext, point_in_time};
 use crate::postgres::controldata::{ControlFile, DbState};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Paths, controldata, off_loop, replication, waldump};
+use crate::postgres::{Paths, controldata, replication, run_blocking, waldump};
 
 /// Extra space for a copy: the WAL that is written meanwhile, and temporary files.
 const BEYOND: u64 = 64 << 20;
 
 /// Time limit for the leader to measure its size.
-const COUNTING: Duration = Duration::from_secs(60);
+const SIZE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the disk space for a copy. Call this first: it can take long, and other evidence expires
 /// after seconds.
-pub async fn room(context: &JobContext, leader: &NodeName) -> Option<RequiredSpace> {
-    match size(context, leader).await {
-        Ok(size) => Some(RequiredSpace { needed: size + BEYOND, ..no_copy(context) }),
+pub async fn space_for_copy(context: &JobContext, leader: &NodeName) -> Option<RequiredSpace> {
+    match leader_size(context, leader).await {
+        Ok(size) => Some(RequiredSpace { needed: size + BEYOND, ..space_without_copy(context) }),
         Err(error) => {
             tracing::warn!("how much space a copy takes could not be found out: {error:#}");
             None
@@ -39,7 +39,7 @@ pub async fn room(context: &JobContext, leader: &NodeName) -> Option<RequiredSpa
 }
 
 /// Returns the disk space if nothing is copied.
-pub fn no_copy(context: &JobContext) -> RequiredSpace {
+pub fn space_without_copy(context: &JobContext) -> RequiredSpace {
     RequiredSpace { needed: 0, reserve: context.settings.postgres.matriarch.min_free_space }
 }
 
@@ -68,20 +68,21 @@ pub(super) async fn content(
     let at = Moment::now();
     // The job may have stopped this server already.
     let told = match session {
-        Some(session) => running(session).await.ok(),
+        Some(session) => wal_of_running_server(session).await.ok(),
         None => None,
     };
     let held = match told {
         Some(held) => held,
-        None => stopped(paths).await?,
+        None => wal_of_stopped_server(paths).await?,
     };
     let (of, timeline) = (paths.clone(), held.timeline);
-    let (mark, switches) = off_loop(move || {
+    let (mark, switches) = run_blocking(move || {
         let switches = replication::local_history(&of.wal(), timeline)?.unwrap_or_default();
         Ok((UnfinishedWork::Rewind.read(&of)?, switches))
     })
     .await?;
-    let (leaders, promise) = (leaders(context, leader).await?, promise(context, leader, timeline).await?);
+    let (leaders, promise) =
+        (leader_timelines(context, leader).await?, sync_guarantee(context, leader, timeline).await?);
     Ok(WalEvidence {
         at,
         is_being_rewound: mark.is_some_and(|mark| !mark.restored),
@@ -101,12 +102,16 @@ struct DirectoryWal {
     was_primary: bool,
 }
 
-async fn running(session: &PostgresSession) -> anyhow::Result<DirectoryWal> {
-    let look = session.look().await?;
-    Ok(DirectoryWal { timeline: look.timeline, end: Some(look.position()), was_primary: !look.in_recovery })
+async fn wal_of_running_server(session: &PostgresSession) -> anyhow::Result<DirectoryWal> {
+    let server_status = session.status().await?;
+    Ok(DirectoryWal {
+        timeline: server_status.timeline,
+        end: Some(server_status.position()),
+        was_primary: !server_status.in_recovery,
+    })
 }
 
-async fn stopped(paths: &Paths) -> anyhow::Result<DirectoryWal> {
+async fn wal_of_stopped_server(paths: &Paths) -> anyhow::Result<DirectoryWal> {
     let control = controldata::read(paths).await.context("reading the control file")?;
     let standby = matches!(control.state, DbState::ShutDownInRecovery | DbState::InArchiveRecovery)
         || paths.standby_signal().exists();
@@ -125,7 +130,7 @@ async fn stopped(paths: &Paths) -> anyhow::Result<DirectoryWal> {
     Ok(DirectoryWal { timeline, end, was_primary })
 }
 
-async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderTimelines> {
+async fn leader_timelines(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderTimelines> {
     let (host, port) = address(context, leader)?;
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
@@ -146,7 +151,7 @@ async fn leaders(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lead
 
 /// Returns which standbys a commit waits for now, from the cluster's settings and the leader's sync
 /// record. `timeline` is that of the data directory.
-async fn promise(
+async fn sync_guarantee(
     context: &JobContext,
     leader: &NodeName,
     timeline: Timeline,
@@ -168,10 +173,10 @@ async fn promise(
 }
 
 /// Returns the size of the leader's server, without other tablespaces.
-async fn size(context: &JobContext, leader: &NodeName) -> anyhow::Result<u64> {
+async fn leader_size(context: &JobContext, leader: &NodeName) -> anyhow::Result<u64> {
     let (host, port) = address(context, leader)?;
     // The server reads the size of each file, and there can be a million.
-    let terms = SessionTimeouts { deadline: COUNTING, statement_timeout: COUNTING };
+    let terms = SessionTimeouts { deadline: SIZE_QUERY_TIMEOUT, statement_timeout: SIZE_QUERY_TIMEOUT };
     let session = PostgresSession::open(&context.settings.remote(&host, port), terms).await?;
     let rows = session.simple("SELECT pg_tablespace_size('pg_default')").await?;
     let size = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
@@ -186,8 +191,8 @@ pub async fn registered(context: &JobContext) -> Option<RegisteredCluster> {
 }
 
 /// Creates the audit record of a planned action on the data directory.
-pub fn planned(context: &JobContext, what: &str, removal_reason: RemovalReason) -> AuditEvent {
-    let act = journal::act(context.settings.node.name.as_str(), what, &context.settings.paths);
+pub fn audit_event(context: &JobContext, what: &str, removal_reason: RemovalReason) -> AuditEvent {
+    let act = journal::new_event(context.settings.node.name.as_str(), what, &context.settings.paths);
     let who = match removal_reason {
         RemovalReason::Reinitialize | RemovalReason::PointInTime => {
             "an operator, by request for this node".to_owned()
@@ -205,22 +210,22 @@ pub fn planned(context: &JobContext, what: &str, removal_reason: RemovalReason) 
 }
 
 /// Writes to the audit log that an operator's request was refused.
-pub async fn refused(context: &JobContext, why: &anyhow::Error) {
+pub async fn audit_refusal(context: &JobContext, why: &anyhow::Error) {
     let act = AuditEvent {
         outcome: format!("refused: {why:#}"),
         evidence: String::new(),
-        ..planned(context, journal::EXCHANGE, RemovalReason::Reinitialize)
+        ..audit_event(context, journal::EXCHANGE, RemovalReason::Reinitialize)
     };
     let paths = context.settings.paths.clone();
-    let written = off_loop(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
+    let written = run_blocking(move || journal::append(&paths, &act).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
         tracing::error!("the audit lacks a refusal: {error}");
     }
-    remember(context).await;
+    save_audit_position(context).await;
 }
 
 /// Saves the last line of the audit log in the store.
-pub async fn remember(context: &JobContext) {
+pub async fn save_audit_position(context: &JobContext) {
     let me = &context.settings.node.name;
     let known = context.view.protection.audits.get(me).map(String::as_str);
     record_in_store(me, &context.settings.paths, &context.dcs, known).await;
@@ -229,7 +234,7 @@ pub async fn remember(context: &JobContext) {
 /// Like `remember`. `known` is the line that the store has now.
 pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Option<&str>) {
     let of = paths.clone();
-    let text = match off_loop(move || journal::read(&of).map_err(std::io::Error::other)).await {
+    let text = match run_blocking(move || journal::read(&of).map_err(std::io::Error::other)).await {
         Ok(text) => text,
         Err(error) => return tracing::error!("the audit cannot be read: {error}"),
     };

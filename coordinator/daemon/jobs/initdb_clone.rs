@@ -15,22 +15,22 @@ use crate::jobs::{JobContext, JobEffect, archive, bootstrap, evidence};
 use crate::postgres::clone::CloneOptions;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
-use crate::postgres::{ConnectTarget, Paths, clone, conf, initdb as tool, off_loop, paths, process};
+use crate::postgres::{ConnectTarget, Paths, clone, conf, initdb as tool, paths, process, run_blocking};
 use crate::settings::login;
 use crate::{data_dir, settings};
 
 /// Time limit for killing all processes of the instance.
-pub(super) const KILL: Duration = Duration::from_secs(10);
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for the cluster-wide lock. After that, the job is tried again later.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for crash recovery in single-user mode.
-pub(super) const RECOVERY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks before a bootstrap or clone that the server can use its directories and listen on its
 /// port. No server of this instance runs now.
 fn can_serve(context: &JobContext) -> anyhow::Result<()> {
     let settings = &context.settings;
-    conf::free(&settings.paths)?;
+    conf::check_unused(&settings.paths)?;
     if let Some(obstacle) = paths::obstacles(&settings.paths, &settings.postgres.parameters).first() {
         bail!("{obstacle}");
     }
@@ -52,10 +52,10 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
     }
     let room = {
         let paths = settings.paths.clone();
-        off_loop(move || {
+        run_blocking(move || {
             // Check first that the directory is empty: a volume may have been mounted there just now, and
             // marked data would be moved to the quarantine.
-            let room = data_dir::make_room(&paths).map_err(std::io::Error::other)?;
+            let room = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
             let mark =
                 UnfinishedMark { what: "bootstrap of a new cluster".into(), ..UnfinishedMark::default() };
             UnfinishedWork::Bootstrap.mark(&paths, &mark)?;
@@ -77,7 +77,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
     if settings.postgres.pg_hba.is_none() && !settings.node.bootstrap.pg_hba.is_empty() {
         conf::append_hba(&settings.paths, &settings.node.bootstrap.pg_hba)?;
     }
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 async fn install(
@@ -86,7 +86,7 @@ async fn install(
     complete: crate::postgres::CompleteDataDir,
 ) -> anyhow::Result<()> {
     let paths = context.settings.paths.clone();
-    off_loop(move || {
+    run_blocking(move || {
         data_dir::install(&paths, room, complete).map_err(std::io::Error::other)?;
         forget_rewind(&paths)
     })
@@ -109,25 +109,25 @@ pub async fn clone(context: &JobContext, from: &NodeName, plain: bool) -> anyhow
     can_serve(context)?;
     // If the directory was deleted under a primary, the operator has asked for this copy.
     let paths = context.settings.paths.clone();
-    off_loop(move || UnfinishedWork::Vanished.clear(&paths)).await?;
+    run_blocking(move || UnfinishedWork::Vanished.clear(&paths)).await?;
     let methods = match plain {
         true => &[ReplicaMethod::Basebackup][..],
         false => &context.settings.postgres.cloning.create_replica_methods,
     };
-    first_of(context, methods.iter(), CloneSource::Member(from)).await
+    try_methods(context, methods.iter(), CloneSource::Member(from)).await
 }
 
 /// Creates a replica without a leader, with the first method of the operator that supports that.
 pub async fn restore(context: &JobContext) -> anyhow::Result<JobEffect> {
     let methods = context.settings.postgres.cloning.create_replica_methods.iter();
-    first_of(context, methods.filter(|method| method.needs_no_leader()), CloneSource::Nothing).await
+    try_methods(context, methods.filter(|method| method.needs_no_leader()), CloneSource::Nothing).await
 }
 
 /// Creates the first member of a standby cluster from the other cluster (P203).
 pub async fn clone_remote(context: &JobContext) -> anyhow::Result<JobEffect> {
     let remote =
         context.settings.cluster.standby_cluster.as_ref().context("standby_cluster is not set any more")?;
-    first_of(
+    try_methods(
         context,
         context.settings.postgres.cloning.first_standby_methods.iter(),
         CloneSource::Remote(remote),
@@ -146,7 +146,7 @@ pub enum CloneSource<'a> {
     Nothing,
 }
 
-async fn first_of(
+async fn try_methods(
     context: &JobContext,
     methods: impl Iterator<Item = &ReplicaMethod>,
     from: CloneSource<'_>,
@@ -210,8 +210,8 @@ async fn copy(
     let settings = &context.settings;
     let room = {
         let paths = settings.paths.clone();
-        off_loop(move || {
-            let room = data_dir::make_room(&paths).map_err(std::io::Error::other)?;
+        run_blocking(move || {
+            let room = data_dir::create_empty(&paths).map_err(std::io::Error::other)?;
             // The mark of a bootstrap that left no files would send the new copy to the quarantine.
             UnfinishedWork::Bootstrap.clear(&paths)?;
             Ok(room)
@@ -230,8 +230,8 @@ async fn copy(
     let complete = clone::clone(&settings.paths, room.path(), &order, &context.progress).await?;
     install(context, room, complete).await?;
     let paths = settings.paths.clone();
-    off_loop(move || conf::restore_copies(&paths).map_err(std::io::Error::other)).await?;
-    Ok(JobEffect::OtherData)
+    run_blocking(move || conf::restore_copies(&paths).map_err(std::io::Error::other)).await?;
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Empties directories outside of a new data directory: what a lost one left there is moved aside.
@@ -242,7 +242,7 @@ async fn free_places(
 ) -> anyhow::Result<data_dir::NewDataDir> {
     let (paths, quarantine) =
         (context.settings.paths.clone(), context.settings.node.matriarch.quarantine_dir.clone());
-    let (room, moved) = off_loop(move || {
+    let (room, moved) = run_blocking(move || {
         let moved = data_dir::free_places(&paths, &quarantine, &places).map_err(std::io::Error::other)?;
         room.reserve(&places).map_err(std::io::Error::other)?;
         Ok((room, moved))
@@ -314,34 +314,34 @@ pub(super) async fn retire_of(
     // An unfinished bootstrap is not a copy of any data, so the cluster-wide lock is not needed.
     let cluster_lock = match removal_reason {
         RemovalReason::UnfinishedBootstrap => None,
-        _ => Some(wait_for_cluster_lock(context, "moving a data directory aside", PATIENCE).await?),
+        _ => Some(wait_for_cluster_lock(context, "moving a data directory aside", LOCK_TIMEOUT).await?),
     };
     let copied = leader.filter(|_| removal_reason != RemovalReason::UnfinishedBootstrap);
     let work = async {
         let room = match copied {
-            Some(leader) => evidence::room(context, leader).await,
+            Some(leader) => evidence::space_for_copy(context, leader).await,
             None => None,
         };
         let leadership = match leader {
-            Some(leader) => Some(leadership(context, leader).await?),
+            Some(leader) => Some(verify_leader(context, leader).await?),
             None => None,
         };
-        let stopped = process::kill_all(&settings.paths, KILL).await?;
+        let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
         if removal_reason != RemovalReason::UnfinishedBootstrap {
-            archive::before_replacing(context).await;
+            archive::archive_before_replacement(context).await;
         }
         let paths = settings.paths.clone();
         let mut request = RemovalRequest {
             identity_when_decided: directory,
-            ..request(context, removal_reason, leadership)?
+            ..permit_request(context, removal_reason, leadership)?
         };
         request.cluster_lock.clone_from(&cluster_lock);
         match copied {
             Some(leader) => evidence::complete(context, &mut request, leader, room).await,
             None => request.registered = evidence::registered(context).await,
         }
-        let act = evidence::planned(context, data_dir::audit::RETIRE, removal_reason);
-        let retired = off_loop(move || {
+        let act = evidence::audit_event(context, data_dir::audit::RETIRE, removal_reason);
+        let retired = run_blocking(move || {
             let entry =
                 data_dir::audit::retire(&paths, stopped, request, &act).map_err(std::io::Error::other)?;
             UnfinishedWork::Bootstrap.clear(&paths)?;
@@ -349,23 +349,23 @@ pub(super) async fn retire_of(
             Ok(entry)
         });
         let entry = retired.await;
-        evidence::remember(context).await;
+        evidence::save_audit_position(context).await;
         Ok(entry?)
     };
     let entry = with_cluster_lock(context, cluster_lock.as_ref(), work).await?;
     tracing::warn!("the data directory was moved aside, whole, to {}", entry.display());
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Checks whether a new copy that the operator asked for would be allowed, if Postgres were
 /// stopped.
-pub async fn consent(context: &JobContext, leader: &NodeName) -> anyhow::Result<()> {
-    let room = evidence::room(context, leader).await;
-    let leadership = leadership(context, leader).await?;
-    let mut request = request(context, RemovalReason::Reinitialize, Some(leadership))?;
+pub async fn check_reinitialize(context: &JobContext, leader: &NodeName) -> anyhow::Result<()> {
+    let room = evidence::space_for_copy(context, leader).await;
+    let leadership = verify_leader(context, leader).await?;
+    let mut request = permit_request(context, RemovalReason::Reinitialize, Some(leadership))?;
     evidence::complete(context, &mut request, leader, room).await;
     let paths = context.settings.paths.clone();
-    off_loop(move || data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other))
+    run_blocking(move || data_dir::check_without_stopping(&paths, &request).map_err(std::io::Error::other))
         .await?;
     Ok(())
 }
@@ -374,10 +374,10 @@ pub async fn consent(context: &JobContext, leader: &NodeName) -> anyhow::Result<
 pub(super) async fn wait_for_cluster_lock(
     context: &JobContext,
     what: &str,
-    patience: Duration,
+    time_limit: Duration,
 ) -> anyhow::Result<LockAttempt> {
     let settings = &context.settings;
-    LockAttempt::wait(&context.dcs, settings.cluster.ttl, &settings.node.name, what, patience).await
+    LockAttempt::wait(&context.dcs, settings.cluster.ttl, &settings.node.name, what, time_limit).await
 }
 
 /// Does `work` while the lock is held, then releases it.
@@ -388,12 +388,12 @@ pub(super) async fn with_cluster_lock<T>(
 ) -> anyhow::Result<T> {
     let Some(cluster_lock) = cluster_lock else { return work.await };
     let done = cluster_lock.hold(&context.dcs, work).await;
-    cluster_lock.clone().give_back(&context.dcs).await;
+    cluster_lock.clone().release(&context.dcs).await;
     done
 }
 
 /// Creates a request for a removal permit, with all evidence that only this job has.
-pub(super) fn request(
+pub(super) fn permit_request(
     context: &JobContext,
     removal_reason: RemovalReason,
     leadership: Option<LeaderEvidence>,
@@ -408,7 +408,7 @@ pub(super) fn request(
         content: None,
         space: None,
         registered: None,
-        known_names: paths::named(&settings.paths.data_dir, &settings.postgres.parameters),
+        known_names: paths::names_in_parameters(&settings.paths.data_dir, &settings.postgres.parameters),
         permission: RemovalSettings {
             removal_reason,
             after_failed_rewind: settings.postgres.repair.remove_data_directory_on_rewind_failure,
@@ -416,7 +416,7 @@ pub(super) fn request(
             named: (removal_reason == RemovalReason::Reinitialize).then(|| settings.node.name.clone()),
             our_marker: UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some(),
             paused: settings.cluster.pause && removal_reason != RemovalReason::Reinitialize,
-            protected: data_dir::approvals::protects(
+            protected: data_dir::approvals::is_protected(
                 &settings.paths,
                 settings.postgres.matriarch.deletion_protection,
             ),
@@ -428,12 +428,12 @@ pub(super) fn request(
 }
 
 /// Reads the leader key twice, and asks the leader's server between the two reads.
-pub(super) async fn leadership(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderEvidence> {
+pub(super) async fn verify_leader(context: &JobContext, leader: &NodeName) -> anyhow::Result<LeaderEvidence> {
     let at = Moment::now();
     let first = context.dcs.load().await?;
     let holder = first.leader.as_ref().context("there is no leader")?;
     let (host, port) = address(context, leader)?;
-    let mut answer = ask(&context.settings.remote(&host, port)).await;
+    let mut answer = query_leader(&context.settings.remote(&host, port)).await;
     if let Some(answer) = &mut answer {
         answer.leads |= api::standby_cluster(&first);
     }
@@ -453,7 +453,7 @@ pub(super) async fn leadership(context: &JobContext, leader: &NodeName) -> anyho
     })
 }
 
-async fn ask(target: &ConnectTarget) -> Option<LeaderAnswer> {
+async fn query_leader(target: &ConnectTarget) -> Option<LeaderAnswer> {
     let at = Moment::now();
     let session = PostgresSession::open(target, SessionTimeouts::default()).await.ok()?;
     let in_recovery = session.is_in_recovery().await.ok()?;
@@ -471,7 +471,7 @@ mod tests {
         forget_rewind(&paths).unwrap();
         for done in [false, true] {
             UnfinishedWork::Rewind
-                .mark(&paths, &UnfinishedMark { done, floor: Some(7), ..UnfinishedMark::default() })
+                .mark(&paths, &UnfinishedMark { done, minimum_lsn: Some(7), ..UnfinishedMark::default() })
                 .unwrap();
             forget_rewind(&paths).unwrap();
             assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap().is_some(), done);

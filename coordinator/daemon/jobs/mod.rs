@@ -82,9 +82,9 @@ impl JobContext {
 #[derive(Debug)]
 pub enum JobEffect {
     /// The same server runs as before.
-    Same,
+    Unchanged,
     /// The same server runs as before: the stop or restart was refused. Contains the reason.
-    Kept(String),
+    NotStopped(String),
     /// A server was started. Contains its upstream.
     Started(Arc<Postmaster>, Option<Upstream>),
     /// A server was started but does not accept connections yet. The main loop watches it.
@@ -94,24 +94,24 @@ pub enum JobEffect {
     /// No process runs.
     Stopped,
     /// The data directory was replaced or changed.
-    OtherData,
+    DataReplaced,
 }
 
 /// Checks whether the operator's request for a new copy can be granted, while Postgres still runs.
 ///
 /// # Errors
 /// Fails with the reason if the request is refused.
-pub async fn consent(
+pub async fn check_reinitialize(
     context: &JobContext,
     leader: &config::NodeName,
     entry: Option<&str>,
 ) -> anyhow::Result<()> {
     let agreed = match entry {
-        Some(entry) => reclone::consent(context, leader, entry).await,
-        None => initdb_clone::consent(context, leader).await,
+        Some(entry) => reclone::check_restore(context, leader, entry).await,
+        None => initdb_clone::check_reinitialize(context, leader).await,
     };
     if let Err(error) = &agreed {
-        evidence::refused(context, error).await;
+        evidence::audit_refusal(context, error).await;
     }
     agreed
 }
@@ -122,7 +122,7 @@ pub async fn consent(
 /// Fails with the cause. The next cycle can see and continue what was begun.
 pub async fn run(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect> {
     match perform(task, context).await {
-        Err(error) if error.is::<OpenTransactions>() => Ok(JobEffect::Kept(error.to_string())),
+        Err(error) if error.is::<OpenTransactions>() => Ok(JobEffect::NotStopped(error.to_string())),
         done => done,
     }
 }
@@ -156,7 +156,7 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
             match start_stop::obstacle_to_restart(context, standby.as_ref()).await? {
                 // An operator asked for the restart and waits for the answer. This is not an error.
                 Some(why) if request.is_some() => {
-                    Ok(JobEffect::Kept(format!("it would not come back: {why}")))
+                    Ok(JobEffect::NotStopped(format!("it would not come back: {why}")))
                 }
                 Some(why) => {
                     anyhow::bail!("Postgres was not restarted, because it would not come back: {why}")
@@ -175,7 +175,7 @@ pub struct JobRunner {
     /// The result of the last job, until a decision has seen it.
     pub outcome: Option<JobOutcome>,
     progress: watch::Receiver<CloneProgress>,
-    tell: watch::Sender<CloneProgress>,
+    progress_sender: watch::Sender<CloneProgress>,
     /// The error of the last new copy. It is cleared when the next copy starts.
     pub copy_failed: Option<String>,
 }
@@ -192,7 +192,14 @@ pub struct FinishedJob {
 impl Default for JobRunner {
     fn default() -> Self {
         let (tell, progress) = watch::channel(CloneProgress::default());
-        Self { set: JoinSet::new(), running: None, outcome: None, progress, tell, copy_failed: None }
+        Self {
+            set: JoinSet::new(),
+            running: None,
+            outcome: None,
+            progress,
+            progress_sender: tell,
+            copy_failed: None,
+        }
     }
 }
 
@@ -201,7 +208,7 @@ impl JobRunner {
     pub fn begin(&mut self, task: Task, context: JobContext) {
         self.cancel();
         self.running = Some(Job { task: task.clone(), since: Moment::now() });
-        self.tell.send_replace(CloneProgress::default());
+        self.progress_sender.send_replace(CloneProgress::default());
         if matches!(task, Task::Reclone { .. }) {
             self.copy_failed = None;
         }
@@ -213,7 +220,7 @@ impl JobRunner {
 
     /// Returns the channel on which a job reports its progress.
     pub fn progress_sender(&self) -> watch::Sender<CloneProgress> {
-        self.tell.clone()
+        self.progress_sender.clone()
     }
 
     /// Cancels the running job at once. Programs that it started are killed.

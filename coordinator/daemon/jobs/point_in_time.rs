@@ -17,16 +17,16 @@ use tokio::sync::watch;
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, restore};
 use crate::jobs::initdb_clone::{
-    KILL, PATIENCE, leadership, request, wait_for_cluster_lock, with_cluster_lock,
+    KILL_TIMEOUT, LOCK_TIMEOUT, permit_request, verify_leader, wait_for_cluster_lock, with_cluster_lock,
 };
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, evidence, start_stop};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{Paths, controldata, files, off_loop, paths, process, replication};
+use crate::postgres::{Paths, controldata, files, paths, process, replication, run_blocking};
 use crate::settings::Settings;
 
 /// Time to wait for the server of the copy to stop.
-const STOP: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The content of `standby.signal` in data that a restore has put in place. So a new daemon knows them
 /// too. Postgres removes the file when it is promoted.
@@ -59,10 +59,10 @@ impl Ancestry {
     /// # Errors
     /// If Postgres is no primary, or the file cannot be read.
     pub async fn of_primary(paths: &Paths, session: &PostgresSession) -> anyhow::Result<Self> {
-        let look = session.look().await?;
-        ensure!(!look.in_recovery, "Postgres does not take writes");
-        let (wal, timeline) = (paths.wal(), look.timeline);
-        let history = off_loop(move || replication::local_history(&wal, timeline)).await;
+        let server_status = session.status().await?;
+        ensure!(!server_status.in_recovery, "Postgres does not take writes");
+        let (wal, timeline) = (paths.wal(), server_status.timeline);
+        let history = run_blocking(move || replication::local_history(&wal, timeline)).await;
         let history = history.context("reading the timeline history")?.unwrap_or_default();
         let switches = history.iter().map(|switch| (switch.timeline.0, switch.at.0)).collect();
         Ok(Self { timeline: timeline.0, switches })
@@ -110,18 +110,18 @@ fn now() -> u64 {
 }
 
 /// The directory of the copy that was restored from a backup.
-pub fn copy(settings: &Settings) -> Paths {
+pub fn copy_directory(settings: &Settings) -> Paths {
     let folder = config::backup_folder(&settings.paths.data_dir).join("copy");
     Paths { data_dir: folder, config_dir: None, ..settings.paths.clone() }
 }
 
 /// The file that says what the copy is. It exists as long as the copy.
-pub fn note(settings: &Settings) -> PathBuf {
+pub fn note_file(settings: &Settings) -> PathBuf {
     config::backup_folder(&settings.paths.data_dir).join("copy.json")
 }
 
 /// The file with the name of the quarantine entry that has the data from before the last restore.
-fn former(settings: &Settings) -> PathBuf {
+fn former_entry_file(settings: &Settings) -> PathBuf {
     config::backup_folder(&settings.paths.data_dir).join("former")
 }
 
@@ -132,8 +132,8 @@ fn former(settings: &Settings) -> PathBuf {
 /// If the last restore was on another member. An entry here is then from an earlier one.
 async fn former_entry(context: &JobContext) -> anyhow::Result<String> {
     let settings = &context.settings;
-    let (file, quarantine) = (former(settings), settings.node.matriarch.quarantine_dir.clone());
-    let newest = off_loop(move || {
+    let (file, quarantine) = (former_entry_file(settings), settings.node.matriarch.quarantine_dir.clone());
+    let newest = run_blocking(move || {
         let entries = data_dir::list::list(&quarantine).map_err(std::io::Error::other)?;
         let names = entries.into_iter().map(|entry| entry.name);
         let names = names.filter(|name| name.ends_with(restore::BEFORE_RESTORE));
@@ -160,7 +160,7 @@ async fn former_entry(context: &JobContext) -> anyhow::Result<String> {
 /// `follows` is true if they are about to follow.
 pub(super) async fn awaits_promotion(paths: &Paths, follows: bool) -> std::io::Result<bool> {
     let (signal, mode) = (paths.standby_signal(), files::mode_for(&paths.data_dir));
-    off_loop(move || match std::fs::read(&signal).is_ok_and(|text| text == RESTORED) {
+    run_blocking(move || match std::fs::read(&signal).is_ok_and(|text| text == RESTORED) {
         true if follows => files::write(&signal, b"", mode).map(|()| false),
         is_restored => Ok(is_restored),
     })
@@ -178,14 +178,14 @@ pub async fn replace(
     timeout: Option<Duration>,
 ) -> anyhow::Result<JobEffect> {
     let cluster_lock =
-        wait_for_cluster_lock(context, "restoring the cluster to another time", PATIENCE).await?;
+        wait_for_cluster_lock(context, "restoring the cluster to another time", LOCK_TIMEOUT).await?;
     let aside =
         with_cluster_lock(context, Some(&cluster_lock), exchange(context, with, &cluster_lock)).await?;
     tracing::warn!(
         "the cluster now uses the restored data; the previous data directory is in {}",
         aside.display()
     );
-    let stopped = process::kill_all(&context.settings.paths, KILL).await?;
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
     start_stop::start_standby_from(context, stopped, None, timeout, false).await
 }
 
@@ -197,22 +197,25 @@ async fn exchange(
     let settings = &context.settings;
     let me = &settings.node.name;
     let asked = async || {
-        let mut asked = request(context, RemovalReason::PointInTime, Some(leadership(context, me).await?))?;
-        (asked.cluster_lock, asked.space) = (Some(cluster_lock.clone()), Some(evidence::no_copy(context)));
+        let mut asked =
+            permit_request(context, RemovalReason::PointInTime, Some(verify_leader(context, me).await?))?;
+        (asked.cluster_lock, asked.space) =
+            (Some(cluster_lock.clone()), Some(evidence::space_without_copy(context)));
         anyhow::Ok(asked)
     };
     let (paths, first) = (settings.paths.clone(), asked().await?);
     let cluster = first.leadership.as_ref().and_then(|found| found.cluster);
-    off_loop(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other)).await?;
+    run_blocking(move || data_dir::check_without_stopping(&paths, &first).map_err(std::io::Error::other))
+        .await?;
     let entry = match with {
-        Replacement::Copy(stopped) => admit(context, stopped.clone()).await?,
+        Replacement::Copy(stopped) => quarantine_copy(context, stopped.clone()).await?,
         Replacement::Former => folder(context, &former_entry(context).await?)?,
     };
     let (paths, there) = (settings.paths.clone(), entry.clone());
-    off_loop(move || {
+    run_blocking(move || {
         restore::check(&paths, &there, cluster).map_err(std::io::Error::other)?;
         // Whatever happens now, this directory never starts as a second primary.
-        let signal = data_dir::purge::data(&there).join("standby.signal");
+        let signal = data_dir::purge::data_directory(&there).join("standby.signal");
         files::write(&signal, RESTORED, files::mode_for(&paths.data_dir))
     })
     .await?;
@@ -223,20 +226,20 @@ async fn exchange(
     start_stop::checkpoint(context).await?;
     // The evidence must be fresh when the server has stopped.
     let asked = asked().await?;
-    let stopped = start_stop::halt(context, StopMode::Handover).await?;
+    let stopped = start_stop::shut_down(context, StopMode::Handover).await?;
     data_dir::reached("restore-stopped");
-    let act = evidence::planned(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
+    let act = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::PointInTime);
     let act = AuditEvent { why: format!("{} takes its place", entry.display()), ..act };
     let paths = settings.paths.clone();
-    let restored = off_loop(move || {
+    let restored = run_blocking(move || {
         data_dir::audit::restore(&paths, stopped, asked, (&entry, Lsn(0)), &act)
             .map_err(std::io::Error::other)
     });
     let restored = restored.await;
-    evidence::remember(context).await;
+    evidence::save_audit_position(context).await;
     let aside = restored?;
-    let (file, name) = (former(settings), aside.file_name().unwrap_or_default().to_owned());
-    off_loop(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
+    let (file, name) = (former_entry_file(settings), aside.file_name().unwrap_or_default().to_owned());
+    run_blocking(move || files::write(&file, name.as_encoded_bytes(), 0o600)).await?;
     restores.iter_mut().rev().take(1).for_each(|restore| restore.resumed = now() + 1);
     if let Err(error) = write_restores(context, &restores).await {
         tracing::warn!("{error:#}");
@@ -246,7 +249,7 @@ async fn exchange(
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
 async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
-    let terms = SessionTimeouts { deadline: STOP, statement_timeout: STOP };
+    let terms = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
     let session = PostgresSession::open(&context.settings.local(), terms).await?;
     let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
     let stopped = now();
@@ -260,30 +263,33 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
 }
 
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
-async fn admit(context: &JobContext, mut stopped: watch::Receiver<bool>) -> anyhow::Result<PathBuf> {
+async fn quarantine_copy(
+    context: &JobContext,
+    mut stopped: watch::Receiver<bool>,
+) -> anyhow::Result<PathBuf> {
     let settings = &context.settings;
-    let there = copy(settings);
-    let waited = tokio::time::timeout(STOP, stopped.wait_for(|stopped| *stopped)).await;
+    let there = copy_directory(settings);
+    let waited = tokio::time::timeout(STOP_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
     waited.context("the server of the copy did not stop")?.context("the copy is gone")?;
     let control = controldata::read(&there).await?;
     let outdated = "the cluster has had a new leader since this copy was made: discard it, and restore again";
     ensure!(control.timeline > context.view.timeline().max(context.view.claim.timeline), outdated);
     let data = there.data_dir.clone();
-    let links = off_loop(move || paths::outside_links(&data)).await?;
+    let links = run_blocking(move || paths::outside_links(&data)).await?;
     ensure!(links.is_empty(), "a cluster with tablespaces cannot be restored this way: see the runbook");
     // The copy has begun this timeline. If this daemon dies, the next leader must not use the number.
     let claim = TimelineClaim { after: context.view.claim.revision, timeline: control.timeline };
     ensure!(context.lease.claim(claim).await?, outdated);
     let (data, quarantine) = (there.data_dir, settings.node.matriarch.quarantine_dir.clone());
-    let (live, note) = (settings.paths.data_dir.clone(), note(settings));
-    off_loop(move || {
+    let (live, note) = (settings.paths.data_dir.clone(), note_file(settings));
+    run_blocking(move || {
         // The settings from ALTER SYSTEM stay as they are now, like all other settings.
         let altered = match std::fs::read(live.join("postgresql.auto.conf")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
         files::write(&data.join("postgresql.auto.conf"), &altered, files::mode_for(&live))?;
-        let entry = data_dir::admit(&quarantine, &data, "it replaces the data of the cluster");
+        let entry = data_dir::add_unused_copy(&quarantine, &data, "it replaces the data of the cluster");
         let entry = entry.map_err(std::io::Error::other)?;
         files::remove(&note)?;
         Ok(entry)

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use dcs::Timeline;
 
 use super::{JobContext, archive};
-use crate::postgres::{PostgresSession, controldata, files, off_loop, replication, waldump};
+use crate::postgres::{PostgresSession, controldata, files, replication, run_blocking, waldump};
 
 /// Names in the list of retries.
 const ARCHIVE: &str = "archive the WAL of this primary";
@@ -17,7 +17,7 @@ const SEGMENTS: usize = 256;
 
 /// Tells if the archiver fails, and closes the gap that a lost leader has left. `filled` is the timeline
 /// for which that is done. Returns its new value.
-pub async fn look(context: &JobContext, filled: Timeline) -> Timeline {
+pub async fn check(context: &JobContext, filled: Timeline) -> Timeline {
     let leads =
         context.lease.state.borrow().leading().is_some() && context.settings.postgres.backup.is_none();
     let Some(session) = context.session.as_deref().filter(|_| leads) else {
@@ -56,7 +56,7 @@ pub async fn look(context: &JobContext, filled: Timeline) -> Timeline {
 /// Returns the file at which the archiver fails now.
 async fn failing_file(context: &JobContext, session: &PostgresSession) -> anyhow::Result<Option<String>> {
     let paths = context.settings.paths.clone();
-    if off_loop(move || archive::unarchived(&paths)).await?.is_empty() {
+    if run_blocking(move || archive::unarchived(&paths)).await?.is_empty() {
         return Ok(None);
     }
     let sql = "SELECT last_failed_wal FROM pg_stat_archiver \
@@ -72,12 +72,12 @@ async fn close_gap(
     session: &PostgresSession,
     filled: Timeline,
 ) -> anyhow::Result<Timeline> {
-    let (paths, look) = (&context.settings.paths, session.look().await?);
-    let (wal, timeline) = (paths.wal(), look.timeline);
-    if look.in_recovery || timeline == filled {
+    let (paths, server_status) = (&context.settings.paths, session.status().await?);
+    let (wal, timeline) = (paths.wal(), server_status.timeline);
+    if server_status.in_recovery || timeline == filled {
         return Ok(filled);
     }
-    let read = off_loop(move || {
+    let read = run_blocking(move || {
         let waits = wal.join(format!("archive_status/{:08X}.history.ready", timeline.0)).try_exists()?;
         Ok((waits, replication::local_history(&wal, timeline)?.unwrap_or_default()))
     });
@@ -102,8 +102,10 @@ async fn close_gap(
         if !archive::copy_segment(paths, &name, copy.clone()).await? {
             break;
         }
-        let sent = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}")).run(archive::ARCHIVE).await;
-        off_loop(move || files::remove(&copy)).await?;
+        let sent = archive::shell(paths, &push, &name, &format!("pg_wal/{COPY}"))
+            .run(archive::COMMAND_TIMEOUT)
+            .await;
+        run_blocking(move || files::remove(&copy)).await?;
         let sent = sent?;
         if sent.code != Some(0) {
             // Without `restore_command`, only this refusal says that the archive has the segment.

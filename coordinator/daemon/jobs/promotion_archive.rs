@@ -13,12 +13,12 @@ use tokio::task::JoinSet;
 
 use crate::jobs::{JobContext, archive};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{Paths, files, off_loop, process, waldump};
+use crate::postgres::{Paths, files, process, run_blocking, waldump};
 
 /// Time to wait for the archive, if this standby has streamed all WAL that the leader has published.
-const STREAMED: Duration = Duration::from_secs(3);
+const TIMEOUT_IF_CURRENT: Duration = Duration::from_secs(3);
 /// Time to wait for the archive otherwise. It probably has WAL that this standby lacks.
-const BEHIND: Duration = Duration::from_secs(60);
+const TIMEOUT_IF_LAGGING: Duration = Duration::from_secs(60);
 /// Time between two looks for a `restore_command` that still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -48,21 +48,21 @@ pub(super) async fn skip_if_unneeded(context: &JobContext, above: Timeline) -> O
     let paths = &context.settings.paths;
     let fetch = context.settings.postgres.backup.as_ref()?.archive_commands(&paths.data_dir).1;
     let skipped = async {
-        let Some((names, patience)) = wanted_files(context, above).await? else { return Ok(None) };
-        match tokio::time::timeout(patience, has_any(paths, &fetch, names)).await {
+        let Some((names, time_limit)) = wanted_files(context, above).await? else { return Ok(None) };
+        match tokio::time::timeout(time_limit, has_any(paths, &fetch, names)).await {
             Ok(Ok(true)) => return Ok(None),
             Ok(Ok(false)) => {}
             Ok(Err(error)) => tracing::warn!("{error:#}; the promotion goes on without it"),
             Err(_) => tracing::warn!(
                 "the archive has not answered within {} s; the promotion goes on without it, and WAL that only \
                  the archive has is not replayed",
-                patience.as_secs()
+                time_limit.as_secs()
             ),
         }
         let skipped = SkippedArchive::of(paths);
         // No sync: the next daemon removes the file anyway.
         let file = skipped.file.clone();
-        off_loop(move || std::fs::write(file, "")).await?;
+        run_blocking(move || std::fs::write(file, "")).await?;
         anyhow::Ok(Some(skipped))
     };
     skipped.await.unwrap_or_else(|error| {
@@ -85,17 +85,21 @@ async fn wanted_files(
     if !column(0).contains(config::UNLESS_PROMOTING) {
         return Ok(None);
     }
-    let (size, look) = (column(1).parse::<u64>()?.max(1), session.look().await?);
+    let (size, server_status) = (column(1).parse::<u64>()?.max(1), session.status().await?);
     let history = |number: u32| format!("{number:08X}.history");
     // Postgres shows a new timeline only after it has written a page of it.
-    let (own, wal) = (look.timeline, context.settings.paths.wal());
+    let (own, wal) = (server_status.timeline, context.settings.paths.wal());
     let known = move || Ok((own.0..=above.0).rev().find(|number| wal.join(history(*number)).exists()));
-    let newest = off_loop(known).await?.map_or(own, Timeline);
-    let segments = [own, newest].map(|line| waldump::segment_name(line, look.position().0 / size, size));
+    let newest = run_blocking(known).await?.map_or(own, Timeline);
+    let segments =
+        [own, newest].map(|line| waldump::segment_name(line, server_status.position().0 / size, size));
     let histories = [newest, newest.max(above)].map(|line| history(line.0.saturating_add(1)));
     let published = context.view.status.optime.unwrap_or_default();
-    let has_streamed = look.standby.received >= published.max(look.standby.replayed);
-    Ok(Some((segments.into_iter().chain(histories).collect(), if has_streamed { STREAMED } else { BEHIND })))
+    let has_streamed = server_status.standby.received >= published.max(server_status.standby.replayed);
+    Ok(Some((
+        segments.into_iter().chain(histories).collect(),
+        if has_streamed { TIMEOUT_IF_CURRENT } else { TIMEOUT_IF_LAGGING },
+    )))
 }
 
 /// Returns true as soon as the archive has delivered one of the files.
@@ -117,7 +121,7 @@ async fn has_any(paths: &Paths, fetch: &str, names: BTreeSet<String>) -> anyhow:
 }
 
 /// Runs the promotion. If the archive is skipped, kills a `restore_command` that has begun before.
-pub(super) async fn during<T>(
+pub(super) async fn run_promotion<T>(
     skipped: Option<SkippedArchive>,
     paths: &Paths,
     promotion: impl Future<Output = T>,

@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 
 use crate::data_dir;
 use crate::data_dir::{approvals, purge};
-use crate::jobs::initdb_clone::{address, leadership, wait_for_cluster_lock, with_cluster_lock};
+use crate::jobs::initdb_clone::{address, verify_leader, wait_for_cluster_lock, with_cluster_lock};
 use crate::jobs::{JobContext, evidence};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, off_loop, replication};
+use crate::postgres::{ConnectTarget, Paths, replication, run_blocking};
 
 /// Time to wait for the lock.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to delete an entry.
 #[derive(Debug, Clone)]
@@ -41,12 +41,13 @@ pub struct PurgeOrder {
 ///
 /// # Errors
 /// Fails if the entry cannot be deleted, with the reason.
-pub async fn weigh(context: &JobContext, entry: &str) -> anyhow::Result<ApprovalLevel> {
+pub async fn required_approval(context: &JobContext, entry: &str) -> anyhow::Result<ApprovalLevel> {
     let folder = folder(context, entry)?;
-    let identity = data_dir::identity(&purge::held(&folder)).ok();
-    let request = request(context, folder, identity, PurgeAuthorization::OnePerson).await?;
+    let identity = data_dir::identity(&purge::content(&folder)).ok();
+    let request = permit_request(context, folder, identity, PurgeAuthorization::OnePerson).await?;
     let paths = context.settings.paths.clone();
-    Ok(off_loop(move || purge::weigh(&paths, &request).map_err(std::io::Error::other)).await?)
+    Ok(run_blocking(move || purge::required_approval(&paths, &request).map_err(std::io::Error::other))
+        .await?)
 }
 
 /// Deletes an entry. Returns the freed bytes.
@@ -54,40 +55,43 @@ pub async fn weigh(context: &JobContext, entry: &str) -> anyhow::Result<Approval
 /// # Errors
 /// Fails if a safety check refuses or the deletion fails.
 pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u64> {
-    let cluster_lock = wait_for_cluster_lock(context, "freeing an entry of the quarantine", PATIENCE).await?;
+    let cluster_lock =
+        wait_for_cluster_lock(context, "freeing an entry of the quarantine", LOCK_TIMEOUT).await?;
     let work = async {
         let folder = folder(context, &order.entry)?;
-        let act = act(context, &folder, order.who, order.why);
-        let mut request = request(context, folder, order.identity, order.leave).await?;
+        let act = audit_event(context, &folder, order.who, order.why);
+        let mut request = permit_request(context, folder, order.identity, order.leave).await?;
         request.cluster_lock = Some(cluster_lock.clone());
         let paths = context.settings.paths.clone();
         let act = AuditEvent { evidence: format!("{request:?}"), ..act };
-        let freed =
-            off_loop(move || data_dir::audit::purge(&paths, request, &act).map_err(std::io::Error::other))
-                .await;
-        evidence::remember(context).await;
+        let freed = run_blocking(move || {
+            data_dir::audit::purge(&paths, request, &act).map_err(std::io::Error::other)
+        })
+        .await;
+        evidence::save_audit_position(context).await;
         Ok(freed?)
     };
     with_cluster_lock(context, Some(&cluster_lock), work).await
 }
 
 /// Writes to the audit log that an interrupted deletion was completed.
-pub async fn resumed(context: &JobContext, entry: &Path) {
+pub async fn audit_resumed(context: &JobContext, entry: &Path) {
     let why = "an interruption had left it half done".to_owned();
-    let act = act(context, entry, "matriarch".to_owned(), why);
+    let act = audit_event(context, entry, "matriarch".to_owned(), why);
     tracing::warn!("an interrupted purge was finished: {} is gone", entry.display());
     let paths = context.settings.paths.clone();
     let written =
-        off_loop(move || data_dir::audit::append(&paths, &act).map_err(std::io::Error::other)).await;
+        run_blocking(move || data_dir::audit::append(&paths, &act).map_err(std::io::Error::other)).await;
     if let Err(error) = written {
         tracing::error!("the audit lacks the end of a purge: {error}");
     }
-    evidence::remember(context).await;
+    evidence::save_audit_position(context).await;
 }
 
-fn act(context: &JobContext, entry: &Path, who: String, why: String) -> AuditEvent {
+fn audit_event(context: &JobContext, entry: &Path, who: String, why: String) -> AuditEvent {
     let settings = &context.settings;
-    let act = data_dir::audit::act(settings.node.name.as_str(), data_dir::audit::PURGE, &settings.paths);
+    let act =
+        data_dir::audit::new_event(settings.node.name.as_str(), data_dir::audit::PURGE, &settings.paths);
     AuditEvent { who, what: entry.display().to_string(), why, ..act }
 }
 
@@ -100,7 +104,7 @@ pub(super) fn folder(context: &JobContext, entry: &str) -> anyhow::Result<PathBu
 }
 
 /// Creates a request for a removal permit, with all evidence that only this job has.
-async fn request(
+async fn permit_request(
     context: &JobContext,
     entry: PathBuf,
     identity_when_decided: Option<(u64, u64)>,
@@ -108,9 +112,9 @@ async fn request(
 ) -> anyhow::Result<purge::PurgeRequest> {
     let settings = &context.settings;
     let leader = context.view.leader.as_ref().context("there is no leader: ask again when there is one")?;
-    let log = purge::log(&entry);
+    let log = purge::wal_directory(&entry);
     let is_known = log.is_some();
-    let paths = Paths { data_dir: purge::held(&entry), wal_dir: log, ..settings.paths.clone() };
+    let paths = Paths { data_dir: purge::content(&entry), wal_dir: log, ..settings.paths.clone() };
     let content = match evidence::content(context, &leader.name, &paths, None).await {
         Ok(mut content) => {
             // If the WAL of the entry was not found, the link may lead to the WAL of another
@@ -127,13 +131,13 @@ async fn request(
     Ok(purge::PurgeRequest {
         entry,
         identity_when_decided,
-        leadership: Some(leadership(context, &leader.name).await?),
+        leadership: Some(verify_leader(context, &leader.name).await?),
         content,
-        members: members(context).await,
+        members: member_copies(context).await,
         min_copies: own.min_copies,
         max_backup_age: own.max_backup_age,
         cluster_lock: None,
-        protected: approvals::protects(&settings.paths, own.deletion_protection),
+        protected: approvals::is_protected(&settings.paths, own.deletion_protection),
         paused: settings.cluster.pause,
         leave,
     })
@@ -141,11 +145,11 @@ async fn request(
 
 /// Returns all running servers that answer, including the local one: its data is separate from the
 /// quarantine.
-async fn members(context: &JobContext) -> Vec<MemberCopy> {
+async fn member_copies(context: &JobContext) -> Vec<MemberCopy> {
     let mut asked = JoinSet::new();
     for name in context.view.members.keys() {
         if let Ok((host, port)) = address(context, name) {
-            asked.spawn(member(name.clone(), context.settings.remote(&host, port)));
+            asked.spawn(member_copy(name.clone(), context.settings.remote(&host, port)));
         }
     }
     let mut members = Vec::new();
@@ -159,11 +163,11 @@ async fn members(context: &JobContext) -> Vec<MemberCopy> {
     members
 }
 
-async fn member(name: NodeName, target: ConnectTarget) -> anyhow::Result<MemberCopy> {
+async fn member_copy(name: NodeName, target: ConnectTarget) -> anyhow::Result<MemberCopy> {
     let at = Moment::now();
     let session =
         PostgresSession::open(&target, SessionTimeouts::default()).await.with_context(|| name.to_string())?;
-    let reach = replication::reach(&session).await.with_context(|| name.to_string())?;
+    let reach = replication::read_position(&session).await.with_context(|| name.to_string())?;
     Ok(MemberCopy {
         name,
         at,

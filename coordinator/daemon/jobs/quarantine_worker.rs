@@ -17,25 +17,25 @@ use crate::jobs::purge::PurgeOrder;
 use crate::jobs::{JobContext, archive, purge as work};
 use crate::log::retries::Retries;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{controldata, files, off_loop, replication};
+use crate::postgres::{controldata, files, replication, run_blocking};
 
 /// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
 /// one old file is kept.
 const LOG: u64 = 64 << 20;
 
 /// Time between two rounds of maintenance.
-const ROUND: Duration = Duration::from_secs(60);
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two checks for unarchived WAL of a demoted leader. It is short, because Postgres
 /// removes that WAL in the end.
-const ARCHIVE: Duration = Duration::from_secs(5);
+const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest time until the next attempt if an old entry could not be deleted.
-const AGAIN: Duration = Duration::from_secs(30 * 60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30 * 60);
 
 /// A task for the worker.
 #[derive(Debug)]
 pub enum QuarantineTask {
     /// Return which approval the deletion of an entry needs, or why it cannot be deleted.
-    Weigh {
+    RequiredApproval {
         /// The entry.
         entry: String,
         /// Channel for the answer.
@@ -122,11 +122,11 @@ impl QuarantineWorker {
             let ended = tokio::select! {
                 Some(quarantine_task) = self.inbox.recv() => return quarantine_task,
                 () = tokio::time::sleep(Moment::now().until(self.due)) => {
-                    self.due = Moment::now() + ROUND;
+                    self.due = Moment::now() + ROUND_INTERVAL;
                     return QuarantineTask::Round;
                 }
                 () = tokio::time::sleep(Moment::now().until(self.archive_due)) => {
-                    self.archive_due = Moment::now() + ARCHIVE;
+                    self.archive_due = Moment::now() + ARCHIVE_CHECK_INTERVAL;
                     return QuarantineTask::Archive;
                 }
                 Some(ended) = self.archiving.join_next() => ended.map(|((backlog, caught_up), filled)| {
@@ -145,9 +145,10 @@ impl QuarantineWorker {
     /// Starts a task.
     pub fn begin(&mut self, quarantine_task: QuarantineTask, context: JobContext, retries: &Retries) {
         match quarantine_task {
-            QuarantineTask::Weigh { entry, answer } => {
+            QuarantineTask::RequiredApproval { entry, answer } => {
                 self.open.spawn(async move {
-                    let said = work::weigh(&context, &entry).await.map_err(|error| format!("{error:#}"));
+                    let said =
+                        work::required_approval(&context, &entry).await.map_err(|error| format!("{error:#}"));
                     // The client may have disconnected.
                     let _ = answer.send(said);
                 });
@@ -161,14 +162,14 @@ impl QuarantineWorker {
             }
             QuarantineTask::Round if self.round.is_empty() => {
                 let (memory, retries) = (self.memory.clone(), retries.clone());
-                self.round.spawn(async move { look_after(&context, memory, &retries).await });
+                self.round.spawn(async move { run_round(&context, memory, &retries).await });
             }
             QuarantineTask::Archive if self.archiving.is_empty() => {
                 let (before, filled) = (self.backlog.clone(), self.filled);
                 self.archiving.spawn(async move {
                     (
-                        archive::catch_up(&context, before).await,
-                        super::primary_archive::look(&context, filled).await,
+                        archive::archive_backlog(&context, before).await,
+                        super::primary_archive::check(&context, filled).await,
                     )
                 });
             }
@@ -201,19 +202,19 @@ fn note(retries: &Retries, (what, way_out): (&str, &str), failure: Option<String
     }
 }
 
-async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
-    go_on(context, retries).await;
+async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
+    resume_deletions(context, retries).await;
     if test_backup(context).await {
         // With one more copy, entries that had to stay may go now.
         memory.waits.clear();
     }
     memory.alarmed = watch_space(context, memory.alarmed, retries).await;
     let log = context.settings.paths.log.clone();
-    let cut = off_loop(move || files::cut(&log, LOG)).await;
+    let cut = run_blocking(move || files::rotate_log(&log, LOG)).await;
     note(retries, CUT, cut.err().map(|error| format!("{}: {error}", context.settings.paths.log.display())));
     let retention = context.settings.postgres.matriarch.quarantine_retention;
     let (quarantine, known) = (context.settings.node.matriarch.quarantine_dir.clone(), memory.sizes.clone());
-    let read = off_loop(move || {
+    let read = run_blocking(move || {
         let sizes = data_dir::list::sizes(&quarantine, &known).map_err(std::io::Error::other)?;
         let old = purge::older_than(&quarantine, retention).map_err(std::io::Error::other)?;
         Ok((sizes, old, purge::replaced(&quarantine).map_err(std::io::Error::other)?))
@@ -232,7 +233,7 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
     memory.waits.retain(|entry, _| {
         let stays = old.contains(entry) || replaced.contains(entry);
         if !stays {
-            retries.succeeded(&free(entry));
+            retries.succeeded(&retry_name(entry));
         }
         stays
     });
@@ -246,15 +247,15 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
         if memory.waits.get(&entry).is_some_and(|(_, again)| Moment::now() < *again) {
             continue;
         }
-        match outlived(context, &entry, retention).await {
-            Ok(()) => retries.succeeded(&free(&entry)),
+        match purge_expired(context, &entry, retention).await {
+            Ok(()) => retries.succeeded(&retry_name(&entry)),
             Err(error) => {
                 let error = format!("{error:#}");
                 // The pause begins short and doubles, because a server that was just copied or restored
                 // counts as a copy only when it streams.
                 let now = Moment::now();
                 let first = memory.waits.get(&entry).map_or(now, |(first, _)| *first);
-                let pause = now.since(first).min(AGAIN);
+                let pause = now.since(first).min(MAX_RETRY_DELAY);
                 if pause.is_zero() {
                     tracing::info!("{entry} could go and stays: {error}");
                 }
@@ -262,7 +263,7 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
                 let is_due = retention > Duration::ZERO;
                 let way_out =
                     "see matriarchctl quarantine show, and free it with matriarchctl quarantine purge";
-                retries.state(&free(&entry), is_due.then_some(error), way_out);
+                retries.state(&retry_name(&entry), is_due.then_some(error), way_out);
                 memory.waits.insert(entry, (first, now + pause));
             }
         }
@@ -271,17 +272,17 @@ async fn look_after(context: &JobContext, mut memory: WorkerMemory, retries: &Re
 }
 
 /// Names the deletion of an entry in the list of retries.
-fn free(entry: &str) -> String {
+fn retry_name(entry: &str) -> String {
     format!("free the old data directory {entry}")
 }
 
 /// Deletes an entry that is old enough or was replaced by a newer one, if other members have all
 /// its data. A refusal is not written to the audit log, because no operator asked for the deletion.
-async fn outlived(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
-    if work::weigh(context, entry).await? != ApprovalLevel::Confirm {
+async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -> anyhow::Result<()> {
+    if work::required_approval(context, entry).await? != ApprovalLevel::Confirm {
         anyhow::bail!("it has unreplicated data, so two people must agree to delete it");
     }
-    let data = purge::held(&context.settings.node.matriarch.quarantine_dir.join(entry));
+    let data = purge::content(&context.settings.node.matriarch.quarantine_dir.join(entry));
     let why = match retention {
         Duration::ZERO => "a newer old data directory is kept, and other members have all of this one",
         _ => "it was kept for matriarch.quarantine_retention, and other members have all of it",
@@ -303,7 +304,7 @@ async fn outlived(context: &JobContext, entry: &str, retention: Duration) -> any
 async fn watch_space(context: &JobContext, alarmed: bool, retries: &Retries) -> bool {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let wanted = context.settings.postgres.matriarch.min_free_space;
-    let Ok((free, holds)) = off_loop(move || {
+    let Ok((free, holds)) = run_blocking(move || {
         Ok((
             data_dir::free_space(&quarantine)?,
             quarantine.read_dir().is_ok_and(|mut all| all.next().is_some()),
@@ -327,24 +328,24 @@ async fn watch_space(context: &JobContext, alarmed: bool, retries: &Retries) -> 
 }
 
 /// Completes deletions that were interrupted.
-async fn go_on(context: &JobContext, retries: &Retries) {
+async fn resume_deletions(context: &JobContext, retries: &Retries) {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
-    let (gone, failed) = match off_loop(move || Ok(purge::resume(&quarantine))).await {
+    let (gone, failed) = match run_blocking(move || Ok(purge::resume(&quarantine))).await {
         Ok(done) => done,
         Err(error) => return note(retries, RESUME, Some(error.to_string())),
     };
     for entry in gone {
-        work::resumed(context, &entry).await;
+        work::audit_resumed(context, &entry).await;
     }
     note(retries, RESUME, failed.first().map(ToString::to_string));
 }
 
 /// Notes that the data directory was restored from a backup, and that no server has run on it yet.
-pub(super) async fn restored(context: &JobContext) {
+pub(super) async fn note_restored_backup(context: &JobContext) {
     let paths = context.settings.paths.clone();
     let noted = async {
         let control = controldata::read(&paths).await?;
-        off_loop(move || data_dir::note_restored_backup(&paths, &control)).await?;
+        run_blocking(move || data_dir::note_restored_backup(&paths, &control)).await?;
         anyhow::Ok(())
     };
     if let Err(error) = noted.await {
@@ -357,19 +358,19 @@ pub(super) async fn restored(context: &JobContext) {
 async fn test_backup(context: &JobContext) -> bool {
     let paths = context.settings.paths.clone();
     let of = paths.clone();
-    let Ok(Some(system_id)) = off_loop(move || Ok(data_dir::untested_backup(&of))).await else {
+    let Ok(Some(system_id)) = run_blocking(move || Ok(data_dir::untested_backup(&of))).await else {
         return false;
     };
     let streams = async {
         let session = PostgresSession::open(&context.settings.local(), SessionTimeouts::default()).await?;
-        let reach = replication::reach(&session).await?;
+        let reach = replication::read_position(&session).await?;
         anyhow::Ok(reach.is_current && session.system_id() == system_id)
     };
     // If the server does not answer or stream yet, the next round checks again.
     if !matches!(streams.await, Ok(true)) {
         return false;
     }
-    match off_loop(move || data_dir::note_tested_backup(&paths)).await {
+    match run_blocking(move || data_dir::note_tested_backup(&paths)).await {
         Ok(()) => {
             tracing::info!(
                 "the server that was restored from a backup streams: that backup counts as a copy"

@@ -13,7 +13,8 @@ use dcs::{Initialize, Lsn, SystemId};
 use crate::data_dir;
 use crate::data_dir::{LockAttempt, PendingCopy, restore};
 use crate::jobs::initdb_clone::{
-    KILL, address, clone, leadership, request, retire, wait_for_cluster_lock, with_cluster_lock,
+    KILL_TIMEOUT, address, clone, permit_request, retire, verify_leader, wait_for_cluster_lock,
+    with_cluster_lock,
 };
 use crate::jobs::purge::folder;
 use crate::jobs::{JobContext, JobEffect, archive, evidence, repair};
@@ -22,12 +23,12 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::replication::TimelineHistory;
 use crate::postgres::unfinished::UnfinishedWork;
 use crate::postgres::{
-    CompleteDataDir, Paths, clone as tool, conf, controldata, off_loop, process, replication,
+    CompleteDataDir, Paths, clone as tool, conf, controldata, process, replication, run_blocking,
 };
 
 /// Time to wait for the cluster-wide lock. It is long, because otherwise the finished copy would be
 /// lost.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const CLONE_LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Clones a member beside the data directory, verifies the copy, and exchanges the two if the
 /// safety checks pass.
@@ -45,8 +46,8 @@ pub async fn reclone(
     let paths = settings.paths.clone();
     // Run the safety checks before the copy, which can take hours. They run again before the
     // exchange.
-    let room = evidence::room(context, leader).await;
-    let mut asked = request(context, removal_reason, Some(leadership(context, leader).await?))?;
+    let room = evidence::space_for_copy(context, leader).await;
+    let mut asked = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
     evidence::complete(context, &mut asked, leader, room).await;
     let options = settings.postgres.cloning.basebackup.clone();
     let own = !plain
@@ -56,7 +57,7 @@ pub async fn reclone(
             .create_replica_methods
             .iter()
             .any(|method| *method != ReplicaMethod::Basebackup);
-    let apart = off_loop(move || {
+    let apart = run_blocking(move || {
         data_dir::check_without_stopping(&paths, &asked).map_err(std::io::Error::other)?;
         match own {
             true => Ok(Some("create_replica_methods names commands that fill the place itself")),
@@ -72,7 +73,8 @@ pub async fn reclone(
     data_dir::reached("cloned");
     // Wait long for the lock, because the copy took long.
     let cluster_lock =
-        wait_for_cluster_lock(context, "exchanging a data directory for a new copy", PATIENCE).await?;
+        wait_for_cluster_lock(context, "exchanging a data directory for a new copy", CLONE_LOCK_TIMEOUT)
+            .await?;
     with_cluster_lock(
         context,
         Some(&cluster_lock),
@@ -92,7 +94,7 @@ async fn copy(
     let (host, port) = address(context, from)?;
     let (paths, quarantine) = (settings.paths.clone(), settings.node.matriarch.quarantine_dir.clone());
     let why = format!("{removal_reason:?}");
-    let beside = off_loop(move || {
+    let beside = run_blocking(move || {
         data_dir::prepare(&paths, &quarantine, removal_reason, &why).map_err(std::io::Error::other)
     })
     .await?;
@@ -105,7 +107,7 @@ async fn copy(
     let complete = tool::clone(&settings.paths, beside.path(), &order, &context.progress).await?;
     // Add all configuration files before any server can start on the copy.
     let there = Paths { data_dir: beside.path().to_owned(), ..settings.paths.clone() };
-    off_loop(move || conf::restore_copies(&there).map_err(std::io::Error::other)).await?;
+    run_blocking(move || conf::restore_copies(&there).map_err(std::io::Error::other)).await?;
     Ok((beside, complete))
 }
 
@@ -119,13 +121,13 @@ async fn exchange(
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
     let copied = controldata::read_from(&settings.paths, beside.path()).await?;
-    let stopped = process::kill_all(&settings.paths, KILL).await?;
-    archive::before_replacing(context).await;
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    archive::archive_before_replacement(context).await;
     let leaders = leader_history(context, leader).await?;
-    let floor = floor(context, leader).await?;
-    let mut asked = request(context, removal_reason, Some(leadership(context, leader).await?))?;
+    let minimum_lsn = minimum_position(context, leader).await?;
+    let mut asked = permit_request(context, removal_reason, Some(verify_leader(context, leader).await?))?;
     asked.cluster_lock = Some(cluster_lock.clone());
-    evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
+    evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
     asked.copy = Some(VerifiedCopy {
         system_id: copied.system_id,
         timeline: copied.timeline,
@@ -133,28 +135,29 @@ async fn exchange(
         is_near: data_dir::same_file_system(beside.path(), &settings.paths.data_dir),
     });
     let paths = settings.paths.clone();
-    let act = evidence::planned(context, data_dir::audit::EXCHANGE, removal_reason);
-    let exchanged = off_loop(move || {
-        let copy = (beside, complete, floor);
+    let act = evidence::audit_event(context, data_dir::audit::EXCHANGE, removal_reason);
+    let exchanged = run_blocking(move || {
+        let copy = (beside, complete, minimum_lsn);
         data_dir::audit::exchange(&paths, stopped, asked, copy, &act).map_err(std::io::Error::other)
     })
     .await;
-    evidence::remember(context).await;
+    evidence::save_audit_position(context).await;
     let entry = exchanged?;
     tracing::warn!(
         "a new copy has taken the place of the data directory; what was there is whole in {}",
         entry.display()
     );
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Returns the last WAL position of the old directory that the leader's history contains. The new
 /// server votes only after it has passed this position.
-pub(super) async fn floor(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lsn> {
+pub(super) async fn minimum_position(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lsn> {
     let paths = &context.settings.paths;
     let control = controldata::read(paths).await.context("reading the old control file")?;
-    let fork = repair::fork(context, leader, control.timeline).await?;
-    let marked = UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.floor).map(Lsn).unwrap_or_default();
+    let fork = repair::divergence_point(context, leader, control.timeline).await?;
+    let marked =
+        UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.minimum_lsn).map(Lsn).unwrap_or_default();
     Ok(control.min_recovery.max(control.checkpoint).max(marked).min(fork))
 }
 
@@ -170,16 +173,16 @@ pub(super) async fn leader_history(
 }
 
 /// Time to wait for the cluster-wide lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(30);
+const RESTORE_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks whether the restore would be allowed, if Postgres were stopped.
-pub async fn consent(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<()> {
-    let leadership = leadership(context, leader).await?;
+pub async fn check_restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<()> {
+    let leadership = verify_leader(context, leader).await?;
     let (entry, cluster) = (folder(context, entry)?, leadership.cluster);
-    let mut asked = request(context, RemovalReason::Reinitialize, Some(leadership))?;
-    evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
+    let mut asked = permit_request(context, RemovalReason::Reinitialize, Some(leadership))?;
+    evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
     let paths = context.settings.paths.clone();
-    let judged = off_loop(move || {
+    let judged = run_blocking(move || {
         restore::check(&paths, &entry, cluster)
             .and_then(|()| data_dir::check_without_stopping(&paths, &asked))
             .map_err(std::io::Error::other)
@@ -191,24 +194,28 @@ pub async fn consent(context: &JobContext, leader: &NodeName, entry: &str) -> an
 /// compares the restored data with the leader, as after any start.
 pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> anyhow::Result<JobEffect> {
     let cluster_lock =
-        wait_for_cluster_lock(context, "putting back what the quarantine holds", LOCK_PATIENCE).await?;
+        wait_for_cluster_lock(context, "putting back what the quarantine holds", RESTORE_LOCK_TIMEOUT)
+            .await?;
     let work = async {
         let folder = folder(context, entry)?;
-        let stopped = process::kill_all(&context.settings.paths, KILL).await?;
-        let floor = floor(context, leader).await?;
-        let mut asked =
-            request(context, RemovalReason::Reinitialize, Some(leadership(context, leader).await?))?;
+        let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+        let minimum_lsn = minimum_position(context, leader).await?;
+        let mut asked = permit_request(
+            context,
+            RemovalReason::Reinitialize,
+            Some(verify_leader(context, leader).await?),
+        )?;
         asked.cluster_lock = Some(cluster_lock.clone());
-        evidence::complete(context, &mut asked, leader, Some(evidence::no_copy(context))).await;
-        let act = evidence::planned(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
+        evidence::complete(context, &mut asked, leader, Some(evidence::space_without_copy(context))).await;
+        let act = evidence::audit_event(context, data_dir::audit::RESTORE, RemovalReason::Reinitialize);
         let act = AuditEvent { why: format!("{} takes its place", folder.display()), ..act };
         let paths = context.settings.paths.clone();
-        let restored = off_loop(move || {
-            data_dir::audit::restore(&paths, stopped, asked, (&folder, floor), &act)
+        let restored = run_blocking(move || {
+            data_dir::audit::restore(&paths, stopped, asked, (&folder, minimum_lsn), &act)
                 .map_err(std::io::Error::other)
         });
         let restored = restored.await;
-        evidence::remember(context).await;
+        evidence::save_audit_position(context).await;
         Ok(restored?)
     };
     let aside = with_cluster_lock(context, Some(&cluster_lock), work).await?;
@@ -216,5 +223,5 @@ pub async fn restore(context: &JobContext, leader: &NodeName, entry: &str) -> an
         "{entry} was put back from the quarantine; what was in its place is whole in {}",
         aside.display()
     );
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }

@@ -13,9 +13,10 @@ use dcs::{Lsn, Timeline};
 use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
 use crate::data_dir::{LockAttempt, WalBackup, snapshot};
-use crate::jobs::archive::{ARCHIVE, archive_ready, archiver};
+use crate::jobs::archive::{COMMAND_TIMEOUT, archive_ready, command_for_wal_file};
 use crate::jobs::initdb_clone::{
-    KILL, RECOVERY, address, leadership, request, wait_for_cluster_lock, with_cluster_lock,
+    KILL_TIMEOUT, RECOVERY_TIMEOUT, address, permit_request, verify_leader, wait_for_cluster_lock,
+    with_cluster_lock,
 };
 use crate::jobs::{JobContext, JobEffect, archive, evidence};
 use crate::os::program::{CommandError, Program};
@@ -25,8 +26,8 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::waldump::READ_TIMEOUT;
 use crate::postgres::{
-    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, off_loop, process, query, replication,
-    start_stop, waldump,
+    ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, files, process, query, replication,
+    run_blocking, start_stop, waldump,
 };
 
 /// Time to wait while other members do the same repair.
@@ -35,19 +36,19 @@ const LOCK_WAIT: Duration = Duration::from_secs(300);
 /// Runs crash recovery on a stopped primary, after copying its WAL.
 pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    let stopped = process::kill_all(&settings.paths, KILL).await?;
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
     let control = controldata::read(&settings.paths).await?;
-    let (stopped, saved_wal) = saved_wal(context, stopped, Some(control.redo)).await?;
+    let (stopped, saved_wal) = save_wal(context, stopped, Some(control.redo)).await?;
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;
     // The configuration may be that of a standby, or outdated.
-    conf::put(&settings.paths, &settings.primary_conf()).await?;
+    conf::write_async(&settings.paths, &settings.primary_conf()).await?;
     let archive = archive::command(context).await;
-    run_crash_recovery(&settings.paths, &stopped, &saved_wal, archive.as_deref(), RECOVERY).await?;
+    run_crash_recovery(&settings.paths, &stopped, &saved_wal, archive.as_deref(), RECOVERY_TIMEOUT).await?;
     if let Some(entry) = snapshot {
         let paths = settings.paths.clone();
-        off_loop(move || data_dir::snapshot::recovered(&entry, &paths)).await?;
+        run_blocking(move || data_dir::snapshot::note_crash_recovery(&entry, &paths)).await?;
     }
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Runs `pg_rewind` with the leader as source, after copying the WAL that the leader does not have.
@@ -73,29 +74,30 @@ async fn rewind_in(
     let settings = &context.settings;
     data_dir::out_of_reach(&settings.paths, &settings.node.matriarch.quarantine_dir)?;
     let (host, port) = address(context, from)?;
-    let stopped = process::kill_all(&settings.paths, KILL).await?;
-    let mut asked = request(context, RemovalReason::Diverged, Some(leadership(context, from).await?))?;
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    let mut asked =
+        permit_request(context, RemovalReason::Diverged, Some(verify_leader(context, from).await?))?;
     asked.cluster_lock = Some(cluster_lock.clone());
-    evidence::complete(context, &mut asked, from, Some(evidence::no_copy(context))).await;
+    evidence::complete(context, &mut asked, from, Some(evidence::space_without_copy(context))).await;
     let paths = settings.paths.clone();
-    let (stopped, kept) = off_loop(move || {
+    let (stopped, kept) = run_blocking(move || {
         data_dir::may_repair(&paths, &asked).map_err(std::io::Error::other)?;
         data_dir::resume(&paths, &stopped).map(|kept| (stopped, kept)).map_err(std::io::Error::other)
     })
     .await?;
     let control = controldata::read(&settings.paths).await?;
     let end = waldump::end_of_checkpoint(&settings.paths, &control).await.unwrap_or(control.checkpoint);
-    let fork = fork(context, from, control.timeline).await?.min(end);
+    let fork = divergence_point(context, from, control.timeline).await?.min(end);
     let start = waldump::checkpoint_before(&settings.paths, &control, fork).await?;
     let (stopped, saved_wal) = match kept {
         Some(kept) => (stopped, kept),
-        None => saved_wal(context, stopped, start).await?,
+        None => save_wal(context, stopped, start).await?,
     };
     snapshot(context, &stopped, &saved_wal).await?;
     // `pg_rewind` reads `restore_command` from the local configuration. That of a primary has none,
     // and an interrupted attempt may have left the configuration of the source.
     let (conf, _) = settings.standby_conf(None, &BTreeMap::new());
-    conf::put(&settings.paths, &conf).await?;
+    conf::write_async(&settings.paths, &conf).await?;
     let order = RewindOptions {
         source: settings.remote(&host, port),
         options: settings.postgres.repair.rewind.clone(),
@@ -103,18 +105,18 @@ async fn rewind_in(
         archive_command: archive::command(context).await,
         version: settings.version,
         // The server must only pass the fork, because the leader does not have the WAL after it.
-        floor: fork,
+        minimum_lsn: fork,
     };
     run_pg_rewind(&settings.paths, &stopped, &saved_wal, &order).await?;
     write_wal_record(&order.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
     let paths = settings.paths.clone();
-    off_loop(move || {
+    run_blocking(move || {
         files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir))?;
         conf::restore_copies(&paths).map_err(std::io::Error::other)
     })
     .await?;
-    Ok(JobEffect::OtherData)
+    Ok(JobEffect::DataReplaced)
 }
 
 /// Makes the leader write one WAL record. The rewound server must pass the leader's position before
@@ -128,22 +130,26 @@ async fn write_wal_record(source: &ConnectTarget) {
 }
 
 /// Returns the last position that this server, on `timeline`, can have in common with the leader.
-pub(super) async fn fork(context: &JobContext, leader: &NodeName, timeline: Timeline) -> anyhow::Result<Lsn> {
+pub(super) async fn divergence_point(
+    context: &JobContext,
+    leader: &NodeName,
+    timeline: Timeline,
+) -> anyhow::Result<Lsn> {
     let (host, port) = address(context, leader)?;
     let session =
         PostgresSession::open(&context.settings.remote(&host, port), SessionTimeouts::default()).await?;
     let leaders = replication::timeline_history(&session).await?;
     let wal = context.settings.paths.wal();
-    let own = off_loop(move || replication::local_history(&wal, timeline)).await?;
+    let own = run_blocking(move || replication::local_history(&wal, timeline)).await?;
     // Without a history file, the earlier timelines are taken to be those of the leader.
     let earlier = || leaders.switches.iter().filter(|switch| switch.timeline < timeline).cloned().collect();
-    let fork = leaders.fork(timeline, &own.unwrap_or_else(earlier));
+    let fork = leaders.divergence_point(timeline, &own.unwrap_or_else(earlier));
     // The leader has each confirmed commit. If it is idle, no server ever passes a later position.
-    Ok(fork.min(replication::reach(&session).await?.flushed))
+    Ok(fork.min(replication::read_position(&session).await?.flushed))
 }
 
 /// Copies the WAL that a repair could lose: from `from` on, or all that is left.
-async fn saved_wal(
+async fn save_wal(
     context: &JobContext,
     stopped: Stopped,
     from: Option<Lsn>,
@@ -151,8 +157,8 @@ async fn saved_wal(
     let paths = context.settings.paths.clone();
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let control = controldata::read(&paths).await?;
-    let (stopped, saved_wal) = off_loop(move || {
-        let copied = data_dir::saved_wal(&paths, &stopped, &quarantine, &control, from);
+    let (stopped, saved_wal) = run_blocking(move || {
+        let copied = data_dir::save(&paths, &stopped, &quarantine, &control, from);
         copied.map(|saved_wal| (stopped, saved_wal)).map_err(std::io::Error::other)
     })
     .await?;
@@ -201,7 +207,7 @@ async fn snapshot(
 }
 
 /// Time limit for a rewind. The job can be cancelled earlier; this only ends a program that hangs.
-const DEADLINE: Duration = Duration::from_secs(24 * 3600);
+const REWIND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs crash recovery in single-user mode, so that no client can connect (P230). `_saved_wal` proves
 /// that the WAL was copied before.
@@ -212,15 +218,15 @@ pub async fn run_crash_recovery(
     archive_command: Option<&str>,
     deadline: Duration,
 ) -> Result<(), RewindError> {
-    right_proof(paths, stopped)?;
+    check_permit(paths, stopped)?;
     if paths.data_dir.join("backup_label").exists() {
         return Err(RewindError::BackupLabel);
     }
     if let Some(command) = archive_command {
-        tell(&archive_ready(paths, command, None, || true).await?);
+        log_unarchived(&archive_ready(paths, command, None, || true).await?);
     }
     let prepare = paths.clone();
-    off_loop(move || {
+    run_blocking(move || {
         files::remove(&prepare.standby_signal())?;
         files::remove(&prepare.data_dir.join("recovery.signal"))
     })
@@ -259,7 +265,7 @@ pub struct RewindOptions {
     /// Version of the local programs (`server_version_num`).
     pub version: u32,
     /// WAL position that this server must pass again before it votes or leads.
-    pub floor: Lsn,
+    pub minimum_lsn: Lsn,
 }
 
 /// Rewinds the data directory to the point where it left the source's history (P232). After that,
@@ -273,16 +279,16 @@ pub async fn run_pg_rewind(
 ) -> Result<(), RewindError> {
     prepare_rewind(paths, stopped, order).await?;
     let (pgpass, source) = (paths.pgpass.clone(), order.source.clone());
-    let written = off_loop(move || write_pgpass(&pgpass, &[&source]))
+    let written = run_blocking(move || write_pgpass(&pgpass, &[&source]))
         .await
         .map_err(failed("writing the password file"))?;
     let info = Conninfo::to(&order.source, written.then_some(paths.pgpass.as_path()))
         .with("application_name", "matriarch rewind")
         .with("target_session_attrs", "read-write")
-        .patient();
+        .with_long_timeouts();
     let mut mark = UnfinishedMark {
         what: format!("a rewind from {}:{}", order.source.host, order.source.port),
-        floor: Some(order.floor.0),
+        minimum_lsn: Some(order.minimum_lsn.0),
         log: Some(saved_wal.directory().to_owned()),
         ..UnfinishedMark::default()
     };
@@ -312,20 +318,20 @@ pub async fn run_pg_rewind(
     }
     let mut fetched = None;
     loop {
-        let output = program.clone().run(DEADLINE).await?;
+        let output = program.clone().run(REWIND_TIMEOUT).await?;
         let (missing, said) = (missing_segment(&output.errors()), output.into_success("pg_rewind"));
         let Err(error) = said else { break };
         match (&order.restore_command, missing) {
             // If the same segment is missing twice, the command does not deliver it.
             (Some(command), Some(segment)) if !restores && fetched.as_ref() != Some(&segment) => {
-                archiver(paths, command, &segment).succeed(ARCHIVE).await?;
+                command_for_wal_file(paths, command, &segment).succeed(COMMAND_TIMEOUT).await?;
                 fetched = Some(segment);
             }
             _ => return Err(error.into()),
         }
     }
     let data_dir = paths.data_dir.clone();
-    off_loop(move || {
+    run_blocking(move || {
         let mut places = crate::postgres::paths::outside_links(&data_dir)?;
         places.push(data_dir);
         files::sync_file_systems(&places)
@@ -339,12 +345,12 @@ pub async fn run_pg_rewind(
 /// Checks everything that can fail before the directory is marked, because a marked directory is
 /// not started.
 async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOptions) -> Result<(), RewindError> {
-    right_proof(paths, stopped)?;
+    check_permit(paths, stopped)?;
     Program::new(paths.program("pg_rewind")).arg("--version").run(READ_TIMEOUT).await?;
     match &order.archive_command {
         Some(command) => {
             let restore = order.restore_command.as_deref();
-            tell(&archive_ready(paths, command, restore, || true).await?);
+            log_unarchived(&archive_ready(paths, command, restore, || true).await?);
             Ok(())
         }
         None => Ok(()),
@@ -353,7 +359,7 @@ async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOptions)
 
 /// Logs WAL files that could not be archived. The rewind removes them, but the quarantine has a
 /// copy.
-fn tell(left: &[String]) {
+fn log_unarchived(left: &[String]) {
     if let Some(first) = left.first() {
         tracing::warn!(
             "the archive does not take {} files that only this server has, from {first} on: it has a hole. The copy of the log in the \
@@ -365,12 +371,12 @@ fn tell(left: &[String]) {
 
 async fn set_mark(paths: &Paths, mark: &UnfinishedMark) -> Result<(), RewindError> {
     let (paths, mark) = (paths.clone(), mark.clone());
-    off_loop(move || UnfinishedWork::Rewind.mark(&paths, &mark))
+    run_blocking(move || UnfinishedWork::Rewind.mark(&paths, &mark))
         .await
         .map_err(failed("marking the data directory as being rewound"))
 }
 
-fn right_proof(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
+fn check_permit(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
     if stopped.data_dir() == paths.data_dir {
         return Ok(());
     }

@@ -11,10 +11,10 @@ use dcs::Lsn;
 use crate::jobs::{JobContext, JobEffect, initdb_clone, start_stop};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::slots::LeaderSlot;
-use crate::postgres::{off_loop, slots};
+use crate::postgres::{run_blocking, slots};
 
 /// Time limit for a query to the leader. It also sends WAL segments.
-const FETCH: std::time::Duration = std::time::Duration::from_secs(60);
+const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Copies these slots from the leader into the data directory of this standby.
 pub async fn copy(
@@ -23,10 +23,10 @@ pub async fn copy(
     names: &BTreeSet<String>,
     upstream: Option<&Upstream>,
 ) -> anyhow::Result<JobEffect> {
-    let (leader, originals, segments, replayed) = originals(context, from, names).await?;
-    let stopped = start_stop::halt(context, StopMode::Fast).await?;
+    let (leader, originals, segments, replayed) = leader_slots(context, from, names).await?;
+    let stopped = start_stop::shut_down(context, StopMode::Fast).await?;
     let paths = context.settings.paths.clone();
-    let (stopped, installed) = off_loop(move || {
+    let (stopped, installed) = run_blocking(move || {
         let installed = slots::install(&paths, &stopped, &segments);
         Ok((stopped, installed))
     })
@@ -41,11 +41,11 @@ pub async fn copy(
         Vec::new()
     });
     let paths = context.settings.paths.clone();
-    let (stopped, put) = off_loop(move || {
+    let (stopped, put) = run_blocking(move || {
         let installed = slots::install(&paths, &stopped, &more);
         let put = installed.and_then(|()| {
             originals.iter().try_for_each(|original| match slots::has_wal(&paths, original, replayed)? {
-                true => slots::put(&paths, &stopped, original),
+                true => slots::copy_slot(&paths, &stopped, original),
                 false => Err(std::io::Error::other(lacks_wal(original))),
             })
         });
@@ -77,7 +77,7 @@ async fn fetch(
 
 /// Reads the slots from the leader and checks that this server can have them. Also returns the
 /// fetched WAL segments and the replay position of this server.
-async fn originals(
+async fn leader_slots(
     context: &JobContext,
     from: &NodeName,
     names: &BTreeSet<String>,
@@ -87,7 +87,7 @@ async fn originals(
     let (host, port) = initdb_clone::address(context, from)?;
     let leader = PostgresSession::open(
         &settings.remote(&host, port),
-        SessionTimeouts { deadline: FETCH, statement_timeout: FETCH },
+        SessionTimeouts { deadline: QUERY_TIMEOUT, statement_timeout: QUERY_TIMEOUT },
     )
     .await?;
     ensure!(!leader.is_in_recovery().await?, "{from} does not take writes");
@@ -110,7 +110,7 @@ async fn originals(
         !originals.is_empty(),
         "{from} has no such slots with the database and plugin of the cluster's settings"
     );
-    let (present, replayed, syncs) = slots::room(local).await?;
+    let (present, replayed, syncs) = slots::slot_capacity(local).await?;
     if syncs {
         originals.iter_mut().try_for_each(LeaderSlot::give_to_postgres)?;
     }
@@ -128,7 +128,7 @@ async fn originals(
         originals.len()
     );
     let paths = settings.paths.clone();
-    off_loop(move || slots::forget_fetched(&paths)).await?;
+    run_blocking(move || slots::forget_fetched(&paths)).await?;
     for original in &originals {
         ensure!(original.confirmed <= replayed, "{} is ahead of what is replayed here", original.name);
     }

@@ -14,26 +14,26 @@ use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use crate::postgres::{
-    Postmaster, Stopped, conf, conninfo, controldata, hba_lockout, off_loop, process, promote, start_check,
-    start_stop,
+    Postmaster, Stopped, conf, conninfo, controldata, hba_lockout, process, promote, run_blocking,
+    start_check, start_stop,
 };
 
 /// Time limit for killing all processes of the instance.
-const KILL: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the checkpoint before a stop. Clients continue to work, but the main loop waits.
 /// The shutdown then writes its own checkpoint.
-const CHECKPOINT: Duration = Duration::from_secs(60);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for an immediate shutdown. After that, all processes are killed.
-const IMMEDIATE: Duration = Duration::from_secs(5);
+const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to wait for a standby to become consistent. It may need to stream WAL for that, and its
 /// upstream can only be changed after this job has ended.
-const CONSISTENT: Duration = Duration::from_secs(5);
+const CONSISTENCY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a promotion. All received WAL must be replayed first.
-const PROMOTION: Duration = Duration::from_secs(600);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Starts a standby that follows `upstream`, or one without an upstream.
 pub async fn start_standby(context: &JobContext, upstream: Option<&Upstream>) -> anyhow::Result<JobEffect> {
-    let stopped = process::kill_all(&context.settings.paths, KILL).await?;
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
     start_standby_from(context, stopped, upstream, None, false).await
 }
 
@@ -59,15 +59,15 @@ pub(super) async fn start_standby_from(
     // A standby accepts no writes, so no deadline is needed until the promotion.
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
-    let ((own, reached), paths) = (control.reached(), settings.paths.clone());
-    let foreign = off_loop(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
+    let ((own, reached), paths) = (control.minimum_replay_end(), settings.paths.clone());
+    let foreign = run_blocking(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
     if !foreign.is_empty() {
         tracing::info!(
             "timelines {foreign:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
         );
     }
     let conf = write_standby_conf(context, upstream, &control, keeps_upstream).await?;
-    let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENT);
+    let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENCY_TIMEOUT);
     start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
 }
 
@@ -83,7 +83,7 @@ async fn write_standby_conf(
     if let Some(upstream) = upstream {
         let logins = settings.logins(upstream);
         let file = settings.paths.pgpass.clone();
-        off_loop(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
+        run_blocking(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
     }
     let mut conf = archive::standby_conf(settings, upstream, &control.limits).await;
     if point_in_time::awaits_promotion(&settings.paths, upstream.is_some()).await? {
@@ -92,10 +92,10 @@ async fn write_standby_conf(
         recovery.insert("restore_command".to_owned(), String::new());
     }
     let follows = upstream.is_some_and(|upstream| upstream.member.is_some());
-    archive::hide_foreign_timeline(context, &mut conf, follows, control.reached()).await?;
+    archive::hide_foreign_timeline(context, &mut conf, follows, control.minimum_replay_end()).await?;
     archive::skip_segments_of_copy(context).await?;
     conf.keeps_upstream = keeps_upstream;
-    conf::put(&settings.paths, &conf).await?;
+    conf::write_async(&settings.paths, &conf).await?;
     Ok(conf)
 }
 
@@ -118,9 +118,11 @@ async fn start(
         started => return started,
     };
     let (paths, present) = (context.settings.paths.clone(), conf.clone());
-    let Some(former) = off_loop(move || Ok(conf::former(&paths, &present))).await? else { return Err(error) };
-    let stopped = process::kill_all(&context.settings.paths, KILL).await?;
-    conf::put(&context.settings.paths, &former).await?;
+    let Some(former) = run_blocking(move || Ok(conf::last_working(&paths, &present))).await? else {
+        return Err(error);
+    };
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    conf::write_async(&context.settings.paths, &former).await?;
     match start_with(context, stopped, role, &former, epoch, wait, closed).await {
         Ok(gain) => {
             tracing::error!(
@@ -151,26 +153,26 @@ async fn start_with(
     let settings = &context.settings;
     let mut line = conf::command_line(&conf.parameters);
     if closed {
-        let file = hba_lockout::put(&settings.paths, conf, &settings.kept()).await?;
+        let file = hba_lockout::write(&settings.paths, conf, &settings.always_allowed_roles()).await?;
         line.insert("hba_file".to_owned(), file.display().to_string());
     }
     let may = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
     let data_dir = settings.paths.data_dir.clone();
-    let recovery = off_loop(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
+    let recovery = run_blocking(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
     let postmaster = Arc::new(start_stop::start(&settings.paths, stopped, how, &line, may).await?);
-    context.lease.flags.cover(&postmaster);
+    context.lease.flags.set_postmaster(&postmaster);
     if !may() {
         // The lease expired during the start, and the server may have started after the kill.
-        process::kill_all(&settings.paths, KILL).await?;
+        process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
         return Err(RunError::TooLate.into());
     }
     match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
         Ok(()) => {
             if how == StartRole::Primary && !closed && !context.untested {
-                context.pgbouncers.takes_writes();
+                context.pgbouncers.note_writable();
             }
             let paths = settings.paths.clone();
-            let rate = off_loop(move || {
+            let rate = run_blocking(move || {
                 conf::save_copies(&paths).map_err(std::io::Error::other)?;
                 Ok(recovery.end(&paths.data_dir).filter(|_| how == StartRole::Primary))
             });
@@ -186,8 +188,8 @@ async fn start_with(
 
 /// Starts a stopped primary while this node holds the leader lease.
 pub async fn start_primary(context: &JobContext, epoch: Epoch, closed: bool) -> anyhow::Result<JobEffect> {
-    let stopped = process::kill_all(&context.settings.paths, KILL).await?;
-    context.pgbouncers.paused_after_crash().await;
+    let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
+    context.pgbouncers.wait_for_crash_pause().await;
     start_primary_from(context, stopped, epoch, None, closed).await
 }
 
@@ -199,7 +201,7 @@ async fn start_primary_from(
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
     let settings = &context.settings;
-    authorise(context, epoch).await?;
+    prove_lease_and_arm_fencer(context, epoch).await?;
     let mut conf = settings.primary_conf();
     // If the file has lost its value, the first commits must still wait for the synchronous standbys.
     let record = context.view.sync.as_ref().map(|sync| &sync.value);
@@ -207,7 +209,7 @@ async fn start_primary_from(
     if let (Some(names), Some(without)) = (names, conf.kept.get_mut(conf::STANDBY_NAMES)) {
         *without = names;
     }
-    conf::put(&settings.paths, &conf).await?;
+    conf::write_async(&settings.paths, &conf).await?;
     // After a crash, recovery runs first. Meanwhile the main loop decides if that takes too long.
     let wait = settings.postgres.pg_ctl_timeout.max(settings.cluster.failover.primary_start_timeout);
     let wait = timeout.unwrap_or(wait);
@@ -216,11 +218,11 @@ async fn start_primary_from(
 
 /// Proves that this node holds the leader lease, and arms the fencer with its deadline. A server
 /// may accept writes only after both.
-async fn authorise(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
+async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let proven = context.lease.prove().await?;
     ensure!(proven == epoch, "the lease is from another epoch than the one this was decided in");
     if let Some(postmaster) = &context.postmaster {
-        context.lease.flags.cover(postmaster);
+        context.lease.flags.set_postmaster(postmaster);
     }
     context.lease.flags.arm_confirmed(&context.settings.paths).await?;
     context.lease.revoke_fencer_answers().await?;
@@ -237,22 +239,22 @@ pub(super) async fn start_restored(
     epoch: Epoch,
 ) -> anyhow::Result<Arc<Postmaster>> {
     let settings = &context.settings;
-    let stopped = process::kill_all(&settings.paths, KILL).await?;
-    authorise(context, epoch).await?;
-    conf::put(&settings.paths, conf).await?;
+    let stopped = process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
+    prove_lease_and_arm_fencer(context, epoch).await?;
+    conf::write_async(&settings.paths, conf).await?;
     let mut line = conf::command_line(&conf.parameters);
     line.extend(over);
     let may = || context.lease.leads_in(epoch);
     let postmaster =
         Arc::new(start_stop::start(&settings.paths, stopped, StartRole::Restored, &line, may).await?);
-    context.lease.flags.cover(&postmaster);
+    context.lease.flags.set_postmaster(&postmaster);
     Ok(postmaster)
 }
 
 /// Stops the restored server after its recovery.
-pub(super) async fn halt_restored(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
+pub(super) async fn stop_restored(context: &JobContext, postmaster: &Postmaster) -> anyhow::Result<()> {
     let halted =
-        start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, fast_deadline(context))
+        start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, stop_timeout(context))
             .await?;
     anyhow::ensure!(halted.killed.is_none(), "the restored server had to be killed: {:?}", halted.killed);
     Ok(())
@@ -274,28 +276,32 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
         archive::reject_damaged_wal(context, postmaster).await?;
     }
     let skipped = promotion_archive::skip_if_unneeded(context, above).await;
-    authorise(context, epoch).await?;
-    let own = match session.look().await {
-        Ok(look) => look.timeline,
+    prove_lease_and_arm_fencer(context, epoch).await?;
+    let own = match session.status().await {
+        Ok(server_status) => server_status.timeline,
         // The monitoring session has a short timeout. Ask again, so that one late answer does not
         // cancel the promotion.
         Err(_) => {
-            PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?.look().await?.timeline
+            PostgresSession::open(&settings.local(), SessionTimeouts::default())
+                .await?
+                .status()
+                .await?
+                .timeline
         }
     };
     let paths = settings.paths.clone();
-    off_loop(move || promote::reserve(&paths, own, above).map(drop))
+    run_blocking(move || promote::reserve_timelines(&paths, own, above).map(drop))
         .await
         .context("marking the timelines that are used already")?;
     let may = || context.lease.leads_in(epoch);
-    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION, may);
-    let promoted = promotion_archive::during(skipped, &settings.paths, promotion).await;
-    promote::release(&settings.paths).context("removing the marks of used timelines")?;
+    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, may);
+    let promoted = promotion_archive::run_promotion(skipped, &settings.paths, promotion).await;
+    promote::release_timelines(&settings.paths).context("removing the marks of used timelines")?;
     promoted?;
     if !context.untested {
-        context.pgbouncers.takes_writes();
+        context.pgbouncers.note_writable();
     }
-    if conf::put(&settings.paths, &settings.primary_conf()).await?.any() {
+    if conf::write_async(&settings.paths, &settings.primary_conf()).await?.needs_reload() {
         start_stop::reload(postmaster)?;
     }
     Ok(JobEffect::Promoted)
@@ -303,50 +309,50 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
 
 /// Stops the server. At the deadline, kills all processes of the instance.
 pub async fn stop(context: &JobContext, mode: StopMode) -> anyhow::Result<JobEffect> {
-    halt(context, mode).await?;
+    shut_down(context, mode).await?;
     if context.settings.cluster.standby_cluster.is_some() {
-        archive::last_checkpoint(context).await;
+        archive::archive_last_checkpoint(context).await;
     }
     Ok(JobEffect::Stopped)
 }
 
-pub async fn halt(context: &JobContext, mode: StopMode) -> anyhow::Result<Stopped> {
+pub async fn shut_down(context: &JobContext, mode: StopMode) -> anyhow::Result<Stopped> {
     let how = match mode {
         StopMode::Handover | StopMode::Fast => ShutdownMode::Fast,
         StopMode::Immediate => ShutdownMode::Immediate,
     };
-    halt_by(context, mode, how).await
+    shut_down_with(context, mode, how).await
 }
 
-async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> anyhow::Result<Stopped> {
+async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode) -> anyhow::Result<Stopped> {
     let settings = &context.settings;
     let stopped = match &context.postmaster {
-        None => process::kill_all(&settings.paths, KILL).await?,
+        None => process::kill_all(&settings.paths, KILL_TIMEOUT).await?,
         Some(postmaster) => {
             // This only makes the shutdown shorter. If it fails, the shutdown writes its own
             // checkpoint.
             if mode == StopMode::Handover
-                && let Err(error) = checkpoint_within(context, CHECKPOINT).await
+                && let Err(error) = checkpoint_within(context, CHECKPOINT_TIMEOUT).await
             {
                 tracing::info!("no checkpoint before the stop: {error:#}");
             }
             let limit = settings.cluster.failover.primary_stop_timeout;
-            let patience = match how {
-                ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE),
+            let time_limit = match how {
+                ShutdownMode::Immediate => ShutdownTimeout::Limit(IMMEDIATE_STOP_TIMEOUT),
                 _ if limit.is_zero() => ShutdownTimeout::Checkpoint(settings.postgres.pg_ctl_timeout),
                 _ => ShutdownTimeout::Limit(limit),
             };
             if mode != StopMode::Immediate {
                 operator_command::before_stop(
                     settings.postgres.commands.before_stop.as_deref(),
-                    fast_deadline(context),
+                    stop_timeout(context),
                 )
                 .await;
             }
             if mode == StopMode::Handover {
                 context.pgbouncers.pause(context.refusable).await?;
             }
-            let halted = start_stop::stop(&settings.paths, postmaster, how, patience).await?;
+            let halted = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
             if let Some(why) = halted.killed {
                 tracing::warn!("Postgres was killed, and will need crash recovery: {why}");
             }
@@ -357,14 +363,14 @@ async fn halt_by(context: &JobContext, mode: StopMode, how: ShutdownMode) -> any
     Ok(stopped)
 }
 
-fn fast_deadline(context: &JobContext) -> Duration {
+fn stop_timeout(context: &JobContext) -> Duration {
     let limit = context.settings.cluster.failover.primary_stop_timeout;
     if limit.is_zero() { context.settings.postgres.pg_ctl_timeout } else { limit }
 }
 
 /// Kills all remaining processes of the instance.
 pub async fn kill(context: &JobContext) -> anyhow::Result<JobEffect> {
-    process::kill_all(&context.settings.paths, KILL).await?;
+    process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
     context.lease.flags.disarm();
     Ok(JobEffect::Stopped)
 }
@@ -372,7 +378,7 @@ pub async fn kill(context: &JobContext) -> anyhow::Result<JobEffect> {
 /// Runs a checkpoint while the server is in use.
 pub async fn checkpoint(context: &JobContext) -> anyhow::Result<JobEffect> {
     checkpoint_within(context, Duration::from_secs(3600)).await?;
-    Ok(JobEffect::Same)
+    Ok(JobEffect::Unchanged)
 }
 
 /// Uses its own session, because the monitoring session must continue to check the server.
@@ -404,7 +410,7 @@ pub async fn obstacle_to_restart(
         }
         None => settings.primary_conf(),
     };
-    conf::put(&settings.paths, &conf).await?;
+    conf::write_async(&settings.paths, &conf).await?;
     let (line, session) = (conf::command_line(&conf.parameters), context.session.as_deref());
     Ok(start_check::obstacle(&settings.paths, &line, session, &settings.local()).await)
 }
@@ -420,12 +426,12 @@ pub async fn restart(
     if let Some(replacement) = &context.replacement {
         return point_in_time::replace(context, replacement, timeout).await;
     }
-    let stopped = halt_by(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
+    let stopped = shut_down_with(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
     match standby {
         Some(upstream) => start_standby_again(context, stopped, upstream.as_ref(), timeout).await,
         None if context.settings.cluster.pause => {
             let conf = context.settings.primary_conf();
-            conf::put(&context.settings.paths, &conf).await?;
+            conf::write_async(&context.settings.paths, &conf).await?;
             let wait = timeout.unwrap_or(context.settings.postgres.pg_ctl_timeout);
             start(context, stopped, (StartRole::Primary, None), &conf, None, wait, closed).await
         }

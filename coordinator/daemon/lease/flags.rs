@@ -12,12 +12,12 @@ use fencing::process_table::DataDirIdentity;
 use tokio::sync::{Notify, watch};
 
 use crate::lease::fencer::{FencerClient, Unguarded};
-use crate::lease::{LeaseState, chain};
+use crate::lease::{LeaseState, error_chain};
 use crate::os::timer::SuspendTimer;
 use crate::postgres::{Paths, Postmaster, process};
 
 /// Time limit for killing all processes of the instance.
-const KILL: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags that both threads can read and set.
 #[derive(Debug, Default)]
@@ -29,11 +29,11 @@ pub struct LeaseFlags {
     /// Time of the last cycle of the main loop. If the loop hangs, the lease is not renewed.
     last_cycle: AtomicU64,
     /// The instance to kill. It is determined early, because the disk may hang at the deadline.
-    home: Mutex<Option<Arc<DataDirIdentity>>>,
+    data_dir: Mutex<Option<Arc<DataDirIdentity>>>,
     /// Wakes the lease thread after a change.
-    rouse: Notify,
+    changes: Notify,
     /// The separate process that kills the instance at the deadline, even if this process fails.
-    pub fence: FencerClient,
+    pub fencer: FencerClient,
 }
 
 impl LeaseFlags {
@@ -43,10 +43,10 @@ impl LeaseFlags {
             return;
         }
         let home = Arc::new(DataDirIdentity::of(&paths.data_dir, paths.server_name()));
-        *self.home.lock().unwrap_or_else(PoisonError::into_inner) = Some(home);
+        *self.data_dir.lock().unwrap_or_else(PoisonError::into_inner) = Some(home);
         self.armed.store(true, Ordering::SeqCst);
-        self.rouse.notify_one();
-        self.fit(false);
+        self.changes.notify_one();
+        self.update_fencer(false);
     }
 
     /// Like `arm`, but waits until the fencer confirms it. In pause it returns at once, because the
@@ -56,39 +56,39 @@ impl LeaseFlags {
     /// Fails if the fencer does not confirm. Then Postgres must not accept writes.
     pub async fn arm_confirmed(&self, paths: &Paths) -> Result<(), Unguarded> {
         self.arm(paths);
-        let number = self.fit(true);
-        if self.enforced() { self.fence.confirm(number).await } else { Ok(()) }
+        let number = self.update_fencer(true);
+        if self.is_enforced() { self.fencer.confirm(number).await } else { Ok(()) }
     }
 
     /// Sets the postmaster of the instance.
-    pub fn cover(&self, postmaster: &Postmaster) {
-        self.fence.cover(postmaster.pid(), || postmaster.handle());
+    pub fn set_postmaster(&self, postmaster: &Postmaster) {
+        self.fencer.set_postmaster(postmaster.pid(), || postmaster.handle());
     }
 
     /// Disarms the hard deadline, because Postgres accepts no writes.
     pub fn disarm(&self) {
         self.armed.store(false, Ordering::SeqCst);
-        self.fit(false);
+        self.update_fencer(false);
     }
 
     /// Kills a Postgres that may accept writes, because the daemon ends and can no longer stop it.
     pub async fn disarm_by_force(&self, paths: &Paths) {
-        if !self.armed() {
+        if !self.is_armed() {
             return;
         }
-        match process::kill_all(paths, KILL).await {
+        match process::kill_all(paths, KILL_TIMEOUT).await {
             Ok(_) => self.disarm(),
             Err(error) => tracing::error!("Postgres may still take writes without a lease: {error}"),
         }
     }
 
     /// Sends the current state to the fencer. Both threads may call this.
-    fn fit(&self, afresh: bool) -> u64 {
-        self.fence.fit(afresh, || self.home().filter(|_| self.enforced()))
+    fn update_fencer(&self, afresh: bool) -> u64 {
+        self.fencer.update(afresh, || self.data_dir().filter(|_| self.is_enforced()))
     }
 
     /// Returns true if Postgres may accept writes.
-    pub fn armed(&self) -> bool {
+    pub fn is_armed(&self) -> bool {
         self.armed.load(Ordering::SeqCst)
     }
 
@@ -96,12 +96,12 @@ impl LeaseFlags {
     pub fn pause(&self, paused: bool) {
         let before = self.paused.swap(paused, Ordering::SeqCst);
         if before && !paused {
-            self.rouse.notify_one();
+            self.changes.notify_one();
         }
         // Send it also if nothing changed: a fencer that connected later may have been armed before
         // the pause.
         if before || paused {
-            self.fit(false);
+            self.update_fencer(false);
         }
     }
 
@@ -111,28 +111,28 @@ impl LeaseFlags {
     }
 
     /// Returns true if the main loop had a cycle within `span`, or has not started yet.
-    pub(super) fn alive(&self, span: Duration) -> bool {
+    pub(super) fn is_loop_alive(&self, span: Duration) -> bool {
         let last = Moment(self.last_cycle.load(Ordering::SeqCst));
         last == Moment::default() || Moment::now().since(last) < span
     }
 
-    pub(super) fn enforced(&self) -> bool {
+    pub(super) fn is_enforced(&self) -> bool {
         self.armed.load(Ordering::SeqCst) && !self.paused.load(Ordering::SeqCst)
     }
 
-    pub(super) fn home(&self) -> Option<Arc<DataDirIdentity>> {
-        self.home.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn data_dir(&self) -> Option<Arc<DataDirIdentity>> {
+        self.data_dir.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Waits for the next change.
-    pub(super) async fn changed_flags(&self) {
-        self.rouse.notified().await;
+    pub(super) async fn changed(&self) {
+        self.changes.notified().await;
     }
 }
 
 /// Time limit for one attempt to kill the instance, then it is repeated. The lease thread does
 /// nothing else meanwhile, because the lease has expired.
-const KILL_ONCE: Duration = Duration::from_millis(500);
+const KILL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Enforces the hard deadline until the lease thread ends. If a server may accept writes without a
 /// lease, it gets `grace`: in this time the main loop must prove a lease or stop it.
@@ -150,7 +150,7 @@ pub async fn enforce(
         let held = changed.borrow_and_update().held;
         let now = Moment::now();
         let end = match held {
-            _ if !flags.enforced() => None,
+            _ if !flags.is_enforced() => None,
             Some(held) => Some(held.hard),
             None => Some(*unleased_since.get_or_insert(now) + *grace.borrow()),
         };
@@ -158,7 +158,7 @@ pub async fn enforce(
             unleased_since = None;
         }
         if end.is_some_and(|end| now >= end) {
-            let home = flags.home();
+            let home = flags.data_dir();
             kill_instance(&state, &flags, home.as_deref().unwrap_or(&unknown));
             // Let other tasks of this thread run before the next attempt.
             tokio::task::yield_now().await;
@@ -166,8 +166,8 @@ pub async fn enforce(
             continue;
         }
         tokio::select! {
-            () = pass(&alarm, end) => {}
-            () = flags.changed_flags() => {}
+            () = wait_until(&alarm, end) => {}
+            () = flags.changed() => {}
             // This cannot fail, because this function holds the sender.
             _ = changed.changed() => {}
         }
@@ -175,7 +175,7 @@ pub async fn enforce(
 }
 
 /// Waits until the deadline, or forever if there is none.
-async fn pass(alarm: &SuspendTimer, end: Option<Moment>) {
+async fn wait_until(alarm: &SuspendTimer, end: Option<Moment>) {
     match end {
         Some(end) => alarm.at(end).await,
         None => std::future::pending().await,
@@ -183,11 +183,11 @@ async fn pass(alarm: &SuspendTimer, end: Option<Moment>) {
 }
 
 fn kill_instance(state: &watch::Sender<LeaseState>, flags: &LeaseFlags, home: &DataDirIdentity) {
-    match kill(home, KILL_ONCE) {
+    match kill(home, KILL_ATTEMPT_TIMEOUT) {
         Ok(_) => {
             flags.disarm();
             state.send_modify(|state| {
-                (state.held, state.alive) = (None, None);
+                (state.held, state.kill_error) = (None, None);
                 state.fenced += 1;
             });
             tracing::error!(
@@ -196,9 +196,9 @@ fn kill_instance(state: &watch::Sender<LeaseState>, flags: &LeaseFlags, home: &D
             );
         }
         Err(error) => {
-            let error = chain(&error);
+            let error = error_chain(&error);
             tracing::error!(error, "killing the instance did not succeed; trying again");
-            state.send_modify(|state| state.alive = Some(error));
+            state.send_modify(|state| state.kill_error = Some(error));
         }
     }
 }

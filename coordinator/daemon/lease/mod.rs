@@ -19,7 +19,7 @@ use dcs::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::lease::fencer::supervisor::keep;
+use crate::lease::fencer::supervisor::supervise;
 use crate::lease::fencer::{FencerLaunch, Unguarded};
 use crate::postgres::Paths;
 use crate::store::StoreConnection;
@@ -40,11 +40,11 @@ pub struct LeaseState {
     pub fenced: u64,
     /// Failsafe mode: the epoch in which enough members allowed the leader to continue, and its soft
     /// deadline.
-    pub leave: Option<(Epoch, Moment)>,
+    pub failsafe_deadline: Option<(Epoch, Moment)>,
     /// Why there is no fencer. Without a fencer this node must not lead.
-    pub unguarded: Option<String>,
+    pub no_fencer: Option<String>,
     /// Why the instance could not be killed at the hard deadline.
-    pub alive: Option<String>,
+    pub kill_error: Option<String>,
 }
 
 impl LeaseState {
@@ -70,7 +70,7 @@ enum LeaseCommand {
 /// The main loop's handle of the lease thread.
 #[derive(Debug, Clone)]
 pub struct LeaseHandle {
-    orders: mpsc::Sender<LeaseCommand>,
+    commands: mpsc::Sender<LeaseCommand>,
     /// The current state of the lease.
     pub state: watch::Receiver<LeaseState>,
     /// State that both threads share.
@@ -107,11 +107,11 @@ pub struct LeaseSettings {
     /// The `ttl` of the lease.
     pub ttl: Duration,
     /// Time limit for requests other than renewals.
-    pub patience: Duration,
+    pub time_limit: Duration,
     /// The instance to kill at the hard deadline.
     pub paths: Paths,
     /// How to start the fencer.
-    pub post: FencerLaunch,
+    pub fencer: FencerLaunch,
 }
 
 impl LeaseHandle {
@@ -122,11 +122,11 @@ impl LeaseHandle {
     pub fn start(terms: LeaseSettings) -> anyhow::Result<Self> {
         let (orders, inbox) = mpsc::channel(8);
         let unguarded = Some("matriarch-fencer has not been started yet".to_owned());
-        let (publish, state) = watch::channel(LeaseState { unguarded, ..LeaseState::default() });
+        let (publish, state) = watch::channel(LeaseState { no_fencer: unguarded, ..LeaseState::default() });
         let (publish, flags) = (Arc::new(publish), Arc::new(LeaseFlags::default()));
         let kept = Arc::downgrade(&publish);
         let told = publish;
-        flags.fence.set_grace(terms.ttl);
+        flags.fencer.set_grace(terms.ttl);
         let seen = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
@@ -141,8 +141,8 @@ impl LeaseHandle {
                         let mut halves = tokio::task::JoinSet::new();
                         let paths = terms.paths.clone();
                         halves.spawn(flags::enforce(Arc::clone(&publish), Arc::clone(&seen), paths, given));
-                        let post = terms.post.clone();
-                        halves.spawn(keep(Arc::clone(&seen), Arc::clone(&publish), post));
+                        let launch = terms.fencer.clone();
+                        halves.spawn(supervise(Arc::clone(&seen), Arc::clone(&publish), launch));
                         halves.spawn(renew::Renewer::new(terms, publish, seen, grace).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.
@@ -152,7 +152,7 @@ impl LeaseHandle {
                 }
             })
             .context("starting the lease thread")?;
-        Ok(Self { orders, state, flags, publish: kept })
+        Ok(Self { commands: orders, state, flags, publish: kept })
     }
 
     /// Takes the leader lease and reserves a timeline. Returns `false` if another node holds the
@@ -161,7 +161,9 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer or refuses.
     pub async fn acquire(&self, claim: TimelineClaim) -> anyhow::Result<bool> {
-        self.ask(|answer| LeaseCommand::Acquire(claim, answer)).await?.context("acquiring the leader lease")
+        self.send_command(|answer| LeaseCommand::Acquire(claim, answer))
+            .await?
+            .context("acquiring the leader lease")
     }
 
     /// Reserves another timeline. Returns `false` if this node does not hold the lease, or if
@@ -170,7 +172,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer or refuses.
     pub async fn claim(&self, claim: TimelineClaim) -> anyhow::Result<bool> {
-        self.ask(|answer| LeaseCommand::Claim(claim, answer)).await?.context("claiming a timeline")
+        self.send_command(|answer| LeaseCommand::Claim(claim, answer)).await?.context("claiming a timeline")
     }
 
     /// Takes back a leader key that names this node under an old lease. Returns `false` if it names
@@ -179,7 +181,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer, or if the fencer does not confirm the new deadline.
     pub async fn adopt(&self) -> anyhow::Result<bool> {
-        self.ask(LeaseCommand::Adopt).await?.context("taking the leader key back")
+        self.send_command(LeaseCommand::Adopt).await?.context("taking the leader key back")
     }
 
     /// Writes the leader key again if a standby may have the fencer's answer that Postgres has ended.
@@ -190,8 +192,9 @@ impl LeaseHandle {
     /// Fails if the key is gone, or if the store does not answer. The lease is lost then.
     pub async fn revoke_fencer_answers(&self) -> anyhow::Result<()> {
         let held = self.state.borrow().held;
-        if held.is_some_and(|held| self.flags.fence.may_have_answered(held.revision)) {
-            let written = self.ask(LeaseCommand::Rewrite).await?.context("writing the leader key again")?;
+        if held.is_some_and(|held| self.flags.fencer.may_have_answered(held.revision)) {
+            let written =
+                self.send_command(LeaseCommand::Rewrite).await?.context("writing the leader key again")?;
             anyhow::ensure!(
                 written,
                 "a standby has deleted the leader key, because the fencer killed Postgres"
@@ -205,7 +208,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if it does not hold the lease, or if the store does not answer.
     pub async fn prove(&self) -> anyhow::Result<Epoch> {
-        self.ask(LeaseCommand::Prove).await?.context("proving the leader lease")
+        self.send_command(LeaseCommand::Prove).await?.context("proving the leader lease")
     }
 
     /// Releases the lease and writes a last status. Returns `false` if this node did not hold the
@@ -214,13 +217,15 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer or refuses.
     pub async fn release(&self, status: Option<StatusRecord>) -> anyhow::Result<bool> {
-        self.ask(|answer| LeaseCommand::Release(status, answer)).await?.context("releasing the leader lease")
+        self.send_command(|answer| LeaseCommand::Release(status, answer))
+            .await?
+            .context("releasing the leader lease")
     }
 
-    /// Waits until a fencer runs, at most for `patience`. Without a fencer this node does not lead.
-    pub async fn guarded(&self, patience: Duration) {
+    /// Waits until a fencer runs, at most for `time_limit`. Without a fencer this node does not lead.
+    pub async fn wait_for_fencer(&self, time_limit: Duration) {
         let mut state = self.state.clone();
-        let _ = tokio::time::timeout(patience, state.wait_for(|state| state.unguarded.is_none())).await;
+        let _ = tokio::time::timeout(time_limit, state.wait_for(|state| state.no_fencer.is_none())).await;
     }
 
     /// Returns true if this node may accept writes in this epoch now.
@@ -230,20 +235,20 @@ impl LeaseHandle {
 
     /// Extends both deadlines of this epoch, because enough members allowed it (failsafe mode). `sent`
     /// is the time of the request to them. Returns `false` if this node no longer leads.
-    pub fn go_on(&self, epoch: Epoch, sent: Moment, granted: WriteAuthority) -> bool {
+    pub fn extend_in_failsafe_mode(&self, epoch: Epoch, sent: Moment, granted: WriteAuthority) -> bool {
         let mut leads = false;
         let Some(publish) = self.publish.upgrade() else { return false };
         publish.send_if_modified(|state| {
             let held = state.held.as_mut().filter(|held| held.epoch == epoch && Moment::now() < held.soft);
             let Some(held) = held else { return false };
             (held.soft, held.hard) = (held.soft.max(granted.soft), held.hard.max(granted.hard));
-            state.leave = Some((epoch, granted.soft));
+            state.failsafe_deadline = Some((epoch, granted.soft));
             leads = true;
             // Do not wake the watchers: only the deadline changed.
             false
         });
         if leads {
-            self.flags.fence.extend(epoch, sent, granted.hard);
+            self.flags.fencer.extend(epoch, sent, granted.hard);
         }
         leads
     }
@@ -251,21 +256,21 @@ impl LeaseHandle {
     /// Changes the `ttl` of the lease. Opens a new session and moves the leader key to it.
     pub async fn set_ttl(&self, ttl: Duration) {
         // If the thread has ended, the next request fails.
-        let _ = self.orders.send(LeaseCommand::Ttl(ttl)).await;
+        let _ = self.commands.send(LeaseCommand::Ttl(ttl)).await;
     }
 
-    async fn ask<T>(
+    async fn send_command<T>(
         &self,
         order: impl FnOnce(oneshot::Sender<T>) -> LeaseCommand,
     ) -> Result<T, LeaseThreadEnded> {
         let (answer, reply) = oneshot::channel();
-        self.orders.send(order(answer)).await.map_err(|_| LeaseThreadEnded)?;
+        self.commands.send(order(answer)).await.map_err(|_| LeaseThreadEnded)?;
         reply.await.map_err(|_| LeaseThreadEnded)
     }
 }
 
 /// Returns an error with its causes on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -12,14 +12,14 @@ use dcs::{
 use tokio::sync::{mpsc, watch};
 
 use crate::lease::fencer::Unguarded;
-use crate::lease::{AdoptError, LeaseCommand, LeaseFlags, LeaseSettings, LeaseState, chain};
+use crate::lease::{AdoptError, LeaseCommand, LeaseFlags, LeaseSettings, LeaseState, error_chain};
 use crate::os::timer::SuspendTimer;
 
 #[cfg(test)]
 mod tests;
 
 /// Minimum time between the start of a failed attempt and the next attempt.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// State of the leader key after this node lost it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(super) enum LostKeyState {
 
 /// The task of the lease thread that talks to the store.
 pub struct Renewer {
-    pub(super) terms: LeaseSettings,
+    pub(super) settings: LeaseSettings,
     pub(super) dcs: Option<Dcs>,
     pub(super) leadership: Option<Leadership>,
     pub(super) publish: Arc<watch::Sender<LeaseState>>,
@@ -44,7 +44,7 @@ pub struct Renewer {
     /// True if it was already logged that the main loop hangs.
     hangs: bool,
     /// A new `ttl` that could not be applied yet.
-    wanted: Option<Duration>,
+    pending_ttl: Option<Duration>,
     /// True if the leader key was moved to a lease with the new `ttl`, but the answer was lost. So
     /// either lease can hold the key.
     moving: bool,
@@ -61,7 +61,7 @@ impl Renewer {
         grace: watch::Sender<Duration>,
     ) -> Self {
         Self {
-            terms,
+            settings: terms,
             dcs: None,
             leadership: None,
             publish,
@@ -69,7 +69,7 @@ impl Renewer {
             due: Moment::now(),
             failures: 0,
             hangs: false,
-            wanted: None,
+            pending_ttl: None,
             moving: false,
             grace,
         }
@@ -88,11 +88,11 @@ impl Renewer {
                     if self.failures > 0
                         && let Ok(order) = inbox.try_recv()
                     {
-                        self.obey(order).await;
+                        self.handle(order).await;
                     }
                 }
                 order = inbox.recv() => match order {
-                    Some(order) => self.obey(order).await,
+                    Some(order) => self.handle(order).await,
                     None => return,
                 },
             }
@@ -106,17 +106,18 @@ impl Renewer {
             // The lease was not renewed in time, so let it expire. If answers were lost but
             // renewals arrived, no other node could ever take it (F57). If the key still names this
             // node later, it is taken back.
-            self.lost("it could not be renewed in time", LostKeyState::Gone);
+            self.note_lost("it could not be renewed in time", LostKeyState::Gone);
         }
         if self.moving
-            && let Some(ttl) = self.wanted
+            && let Some(ttl) = self.pending_ttl
         {
             // Under the old lease, the proof would fail although this node holds the key.
             return self.set_ttl(ttl).await;
         }
         let outcome = match self.session().await {
             Ok(session) => {
-                let pace = if self.leadership.is_some() { session.pace() } else { session.ttl() / 3 };
+                let pace =
+                    if self.leadership.is_some() { session.retry_interval() } else { session.ttl() / 3 };
                 self.due = started + pace;
                 self.renew_under(&session).await
             }
@@ -131,22 +132,26 @@ impl Renewer {
                 if std::mem::take(&mut self.failures) > 0 {
                     tracing::info!("the lease is renewed again");
                 }
-                if let Some(ttl) = self.wanted.take() {
+                if let Some(ttl) = self.pending_ttl.take() {
                     self.set_ttl(ttl).await;
                 }
             }
-            Err(RenewError::LeaseGone) => self.lost("its session has ended in the store", LostKeyState::Gone),
-            Err(RenewError::Lost { holder: Some(holder) }) => {
-                self.lost(&format!("{holder} holds it"), LostKeyState::Taken);
+            Err(RenewError::LeaseGone) => {
+                self.note_lost("its session has ended in the store", LostKeyState::Gone)
             }
-            Err(RenewError::Lost { holder: None }) => self.lost("the leader key is gone", LostKeyState::Gone),
+            Err(RenewError::Lost { holder: Some(holder) }) => {
+                self.note_lost(&format!("{holder} holds it"), LostKeyState::Taken);
+            }
+            Err(RenewError::Lost { holder: None }) => {
+                self.note_lost("the leader key is gone", LostKeyState::Gone)
+            }
             Err(RenewError::Store(error)) => {
                 self.failures += 1;
                 // Try again soon, because the lease may still be valid and only the connection
                 // broken.
-                self.due = started + AGAIN;
+                self.due = started + RETRY_DELAY;
                 if self.failures == 1 {
-                    tracing::warn!(error = %chain(&error), "the lease could not be renewed; trying again");
+                    tracing::warn!(error = %error_chain(&error), "the lease could not be renewed; trying again");
                 }
             }
         }
@@ -154,7 +159,7 @@ impl Renewer {
 
     async fn renew_under(&mut self, session: &StoreSession) -> Result<(), RenewError> {
         let Some(dcs) = &self.dcs else { return Ok(()) };
-        let hangs = !self.flags.alive(self.terms.ttl);
+        let hangs = !self.flags.is_loop_alive(self.settings.ttl);
         if hangs {
             if !std::mem::replace(&mut self.hangs, true) {
                 tracing::error!("the node's loop hangs: its lease is not renewed");
@@ -167,7 +172,7 @@ impl Renewer {
         };
         let sent = dcs.renew(session, leadership).await?;
         if self.failures == 0 {
-            self.due = sent.in_step(session.calm());
+            self.due = sent.in_step(session.renewal_interval());
         }
         self.extend(session.ttl(), sent);
         Ok(())
@@ -185,11 +190,15 @@ impl Renewer {
             return Ok(session);
         }
         if self.dcs.is_none() {
-            let dcs = self.terms.connection.connect(self.terms.keys.clone(), self.terms.patience).await?;
+            let dcs = self
+                .settings
+                .connection
+                .connect(self.settings.keys.clone(), self.settings.time_limit)
+                .await?;
             self.dcs = Some(dcs);
         }
         let Some(dcs) = &self.dcs else { return Err(StoreError::Unreachable("not connected".into())) };
-        let session = dcs.open_session(self.terms.ttl).await?;
+        let session = dcs.open_session(self.settings.ttl).await?;
         self.publish.send_modify(|state| state.session = Some(session.clone()));
         Ok(session)
     }
@@ -198,9 +207,9 @@ impl Renewer {
     /// deadlines never move back.
     pub(super) fn extend(&self, ttl: Duration, sent: Moment) {
         let Some(leadership) = &self.leadership else { return };
-        let granted = authority(ttl, sent, self.terms.connection.clock());
+        let granted = authority(ttl, sent, self.settings.connection.clock());
         let (epoch, revision) = (leadership.epoch(), leadership.revision());
-        self.flags.fence.extend(epoch, sent, granted.hard);
+        self.flags.fencer.extend(epoch, sent, granted.hard);
         self.publish.send_if_modified(|state| {
             let before = state.held.filter(|held| held.epoch == epoch);
             let held = HeldLease {
@@ -217,7 +226,7 @@ impl Renewer {
 
     /// Notes that the lease is lost, so the node must step down now. In failsafe mode it may keep
     /// its deadline if no other node has the key. The hard deadline does not change.
-    pub(super) fn lost(&mut self, why: &str, key: LostKeyState) {
+    pub(super) fn note_lost(&mut self, why: &str, key: LostKeyState) {
         if self.leadership.take().is_some() {
             tracing::warn!("the leader lease is lost: {why}");
         }
@@ -225,7 +234,7 @@ impl Renewer {
         let now = Moment::now();
         self.publish.send_modify(|state| {
             state.session = None;
-            let leave = state.leave.filter(|_| key == LostKeyState::Gone);
+            let leave = state.failsafe_deadline.filter(|_| key == LostKeyState::Gone);
             if let Some(held) = &mut state.held {
                 let leave = leave.filter(|(epoch, _)| *epoch == held.epoch).map(|(_, soft)| soft);
                 held.soft = held.soft.min(leave.map_or(now, |soft| soft.max(now)));
@@ -236,7 +245,7 @@ impl Renewer {
         self.due = if self.failures > 1 { now + Duration::from_millis(200) } else { now };
     }
 
-    async fn obey(&mut self, order: LeaseCommand) {
+    async fn handle(&mut self, order: LeaseCommand) {
         match order {
             LeaseCommand::Acquire(claim, answer) => {
                 let outcome = self.acquire(claim).await;
@@ -257,7 +266,7 @@ impl Renewer {
                 self.publish.send_modify(|state| state.session = None);
                 let outcome = self.adopt().await;
                 if !matches!(outcome, Ok(true)) {
-                    self.lost("the leader key could not be written again", LostKeyState::Taken);
+                    self.note_lost("the leader key could not be written again", LostKeyState::Taken);
                 }
                 let _ = answer.send(outcome);
             }
@@ -276,56 +285,56 @@ impl Renewer {
     async fn acquire(&mut self, claim: TimelineClaim) -> Result<bool, StoreError> {
         let session = self.session().await?;
         let Some(dcs) = &self.dcs else { return Ok(false) };
-        match dcs.acquire(&self.terms.me, &session, claim).await {
+        match dcs.acquire(&self.settings.me, &session, claim).await {
             Ok(AcquireResult::Won(leadership, sent)) => {
-                self.take(leadership, &session, sent);
+                self.note_acquired(leadership, &session, sent);
                 Ok(true)
             }
             Ok(AcquireResult::HeldBy(_) | AcquireResult::Late) => Ok(false),
-            Err(error) => self.failed(error),
+            Err(error) => self.note_error(error),
         }
     }
 
     async fn adopt(&mut self) -> Result<bool, AdoptError> {
         let session = self.session().await?;
-        self.bound(session.ttl()).await?;
+        self.shorten_deadlines(session.ttl()).await?;
         let Some(dcs) = &self.dcs else { return Ok(false) };
-        match dcs.adopt(&self.terms.me, &session).await {
+        match dcs.adopt(&self.settings.me, &session).await {
             Ok(AdoptResult::Won(leadership, sent)) => {
-                self.take(leadership, &session, sent);
+                self.note_acquired(leadership, &session, sent);
                 Ok(true)
             }
             Ok(AdoptResult::HeldBy(_) | AdoptResult::Vacant) => Ok(false),
-            Err(error) => Ok(self.failed(error)?),
+            Err(error) => Ok(self.note_error(error)?),
         }
     }
 
     /// Shortens our deadlines and that of the fencer before the leader key moves to a lease of
     /// `ttl`. Otherwise they could be later than the end of that lease.
-    async fn bound(&self, ttl: Duration) -> Result<(), Unguarded> {
+    async fn shorten_deadlines(&self, ttl: Duration) -> Result<(), Unguarded> {
         let sent = Moment::now();
-        let most = authority(ttl, sent, self.terms.connection.clock());
+        let most = authority(ttl, sent, self.settings.connection.clock());
         self.publish.send_if_modified(|state| {
             let Some(held) = state.held.as_mut().filter(|held| held.hard > most.hard) else { return false };
             (held.soft, held.hard) = (held.soft.min(most.soft), most.hard);
             true
         });
-        self.flags.fence.bound(sent, most.hard).await
+        self.flags.fencer.shorten(sent, most.hard).await
     }
 
-    pub(super) fn failed(&mut self, error: StoreError) -> Result<bool, StoreError> {
+    pub(super) fn note_error(&mut self, error: StoreError) -> Result<bool, StoreError> {
         if matches!(error, StoreError::LeaseGone) {
-            self.lost("its session has ended in the store", LostKeyState::Gone);
+            self.note_lost("its session has ended in the store", LostKeyState::Gone);
         }
         Err(error)
     }
 
-    pub(super) fn take(&mut self, leadership: Leadership, session: &StoreSession, sent: Moment) {
+    pub(super) fn note_acquired(&mut self, leadership: Leadership, session: &StoreSession, sent: Moment) {
         // A deadline from failsafe mode is only valid in its own epoch.
-        self.publish.send_if_modified(|state| state.leave.take().is_some());
+        self.publish.send_if_modified(|state| state.failsafe_deadline.take().is_some());
         self.leadership = Some(leadership);
         self.extend(session.ttl(), sent);
-        self.due = sent + session.pace();
+        self.due = sent + session.retry_interval();
     }
 
     async fn prove(&mut self) -> Result<Epoch, RenewError> {
@@ -340,7 +349,7 @@ impl Renewer {
             Ok(_) => Ok(leadership.epoch()),
             Err(error) => {
                 if matches!(error, RenewError::Lost { .. }) {
-                    self.lost("another one wrote the leader key", LostKeyState::Taken);
+                    self.note_lost("another one wrote the leader key", LostKeyState::Taken);
                 }
                 Err(error)
             }
@@ -352,7 +361,7 @@ impl Renewer {
         let epoch = leadership.epoch();
         // Step down now, even if the request fails.
         self.publish.send_modify(|state| {
-            (state.held, state.leave) = (None, None);
+            (state.held, state.failsafe_deadline) = (None, None);
             state.released = Some(epoch);
         });
         match status {
@@ -364,20 +373,20 @@ impl Renewer {
     /// Applies a new `ttl`: opens a new lease, moves the leader key to it, and lets the old lease
     /// expire.
     async fn set_ttl(&mut self, ttl: Duration) {
-        self.wanted = None;
-        if ttl == self.terms.ttl && !self.moving {
+        self.pending_ttl = None;
+        if ttl == self.settings.ttl && !self.moving {
             return;
         }
-        let before = std::mem::replace(&mut self.terms.ttl, ttl);
+        let before = std::mem::replace(&mut self.settings.ttl, ttl);
         let old = self.publish.borrow().session.clone();
         self.publish.send_modify(|state| state.session = None);
         if self.leadership.is_some() {
             match self.adopt().await {
                 Ok(true) => {}
-                Ok(false) => self.lost("another one holds it", LostKeyState::Taken),
+                Ok(false) => self.note_lost("another one holds it", LostKeyState::Taken),
                 Err(error) => {
                     if !self.moving {
-                        tracing::warn!(error = %chain(&error), "the new ttl is not in force yet; trying again");
+                        tracing::warn!(error = %error_chain(&error), "the new ttl is not in force yet; trying again");
                     }
                     let lost = matches!(
                         error,
@@ -387,17 +396,17 @@ impl Renewer {
                     if self.moving {
                         self.note_answer(!lost);
                         self.failures += 1;
-                        self.due = Moment::now() + AGAIN;
+                        self.due = Moment::now() + RETRY_DELAY;
                     }
                     self.publish.send_modify(|state| state.session = old);
-                    self.terms.ttl = before;
-                    self.wanted = Some(ttl);
+                    self.settings.ttl = before;
+                    self.pending_ttl = Some(ttl);
                     return;
                 }
             }
         }
         self.moving = false;
-        self.flags.fence.set_grace(ttl);
+        self.flags.fencer.set_grace(ttl);
         self.grace.send_replace(ttl);
         self.due = Moment::now();
     }

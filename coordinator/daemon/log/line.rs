@@ -40,7 +40,7 @@ where
         let time = log.dateformat.as_ref();
         let time =
             time.and_then(|date| strtime::format(date, &now.to_zoned_datetime(TimeZone::system())).ok());
-        let time = time.unwrap_or_else(|| wall_clock::comma(now));
+        let time = time.unwrap_or_else(|| wall_clock::log_format(now));
         let words = LogFields { metadata: event.metadata(), message, time };
         match (log.kind, &log.format) {
             (LogType::Plain, LogFormat::Template(template)) => writeln!(to, "{}", words.fill(template)),

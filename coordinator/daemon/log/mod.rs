@@ -146,10 +146,10 @@ impl Write for LogSink {
 }
 
 /// Interval for the same message.
-const AGAIN: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval for failures of repeated work.
-const RARELY: Duration = Duration::from_secs(600);
+const RARE_REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The messages that were logged recently.
 #[derive(Debug, Default)]
@@ -163,9 +163,9 @@ pub struct RateLimit {
 impl RateLimit {
     /// Returns true if the message is new for its topic or was logged long ago. It then counts as
     /// logged.
-    pub fn news(&mut self, topic: &'static str, text: &str, now: Moment) -> bool {
+    pub fn allows(&mut self, topic: &'static str, text: &str, now: Moment) -> bool {
         let known = self.last.get(topic);
-        if known.is_some_and(|(said, at)| said == text && now.since(*at) < AGAIN) {
+        if known.is_some_and(|(said, at)| said == text && now.since(*at) < REPEAT_INTERVAL) {
             return false;
         }
         self.last.insert(topic, (text.to_owned(), now));
@@ -173,8 +173,8 @@ impl RateLimit {
     }
 
     /// Returns true if this text was not logged in the last 10 minutes. It then counts as logged.
-    pub fn rare(&mut self, text: &str, now: Moment) -> bool {
-        self.told.retain(|_, at| now.since(*at) < RARELY);
+    pub fn allows_rarely(&mut self, text: &str, now: Moment) -> bool {
+        self.told.retain(|_, at| now.since(*at) < RARE_REPEAT_INTERVAL);
         if self.told.contains_key(text) {
             return false;
         }
@@ -287,14 +287,14 @@ mod rate_limit_tests {
     fn repeated_messages_are_rate_limited() {
         let mut said = RateLimit::default();
         let at = |seconds| Moment::default() + Duration::from_secs(seconds);
-        assert!(said.news("step", "a", at(100)));
-        assert!(!said.news("step", "a", at(101)));
-        assert!(said.news("status", "a", at(101)), "another topic");
-        assert!(said.news("step", "b", at(102)), "another text");
-        assert!(said.news("step", "b", at(112)), "the same, later");
-        assert!(said.rare("a", at(100)) && said.rare("b", at(101)));
-        assert!(!said.rare("a", at(699)) && !said.rare("b", at(699)));
-        assert!(said.rare("a", at(700)) && !said.rare("b", at(700)), "each by itself");
+        assert!(said.allows("step", "a", at(100)));
+        assert!(!said.allows("step", "a", at(101)));
+        assert!(said.allows("status", "a", at(101)), "another topic");
+        assert!(said.allows("step", "b", at(102)), "another text");
+        assert!(said.allows("step", "b", at(112)), "the same, later");
+        assert!(said.allows_rarely("a", at(100)) && said.allows_rarely("b", at(101)));
+        assert!(!said.allows_rarely("a", at(699)) && !said.allows_rarely("b", at(699)));
+        assert!(said.allows_rarely("a", at(700)) && !said.allows_rarely("b", at(700)), "each by itself");
     }
 }
 

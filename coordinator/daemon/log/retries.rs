@@ -22,13 +22,13 @@ use api::wall_clock;
 use dcs::Moment;
 
 /// Failures are published after this time.
-const TOLD: Duration = Duration::from_secs(60);
+const REPORT_DELAY: Duration = Duration::from_secs(60);
 /// A failure that does not repeat within this time is removed.
-const FORGOTTEN: Duration = Duration::from_secs(900);
+const FORGET_DELAY: Duration = Duration::from_secs(900);
 /// Work that was not tried again for this many times its longest interval was given up.
 const GIVEN_UP: u32 = 3;
 /// The shortest time after which work counts as given up.
-const BRIEF: Duration = Duration::from_secs(90);
+const MIN_GIVE_UP_TIME: Duration = Duration::from_secs(90);
 
 /// Name of this work in the list. The start of the daemon reports it too.
 pub const STORE: &str = "reach the store";
@@ -53,12 +53,12 @@ struct FailingWork {
 impl FailingWork {
     /// Returns true if the work was not tried again for so long that it was given up.
     fn is_over(&self, now: Moment) -> bool {
-        let patience = match self.tries {
+        let time_limit = match self.tries {
             0 => return false,
-            1 => FORGOTTEN,
-            _ => (self.interval * GIVEN_UP).clamp(BRIEF, FORGOTTEN),
+            1 => FORGET_DELAY,
+            _ => (self.interval * GIVEN_UP).clamp(MIN_GIVE_UP_TIME, FORGET_DELAY),
         };
-        now.since(self.last) > patience
+        now.since(self.last) > time_limit
     }
 }
 
@@ -100,7 +100,7 @@ impl Retries {
     }
 
     fn note(&self, what: String, cause: &str, way_out: &str, tries: u32, now: Moment) -> bool {
-        let cause = gist(cause);
+        let cause = summary(cause);
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
         let known = list.entry(what).or_insert_with(|| FailingWork {
@@ -124,10 +124,10 @@ impl Retries {
     }
 
     /// Returns all work that has failed for a minute, oldest first.
-    pub fn told(&self, now: Moment) -> Vec<Retrying> {
+    pub fn reported(&self, now: Moment) -> Vec<Retrying> {
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
-        let is_told = |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= TOLD;
+        let is_told = |failing: &FailingWork| failing.tries != 1 && now.since(failing.since) >= REPORT_DELAY;
         let mut told: Vec<(Moment, Retrying)> = list
             .iter()
             .filter(|(_, failing)| is_told(failing))
@@ -165,7 +165,7 @@ fn same_words(one: &str, other: &str) -> bool {
 
 /// Summary of a failure in one line: the last `FATAL`, `PANIC` or `ERROR` line of the Postgres log,
 /// without time and process.
-pub fn gist(failure: &str) -> String {
+pub fn summary(failure: &str) -> String {
     let Some((first, rest)) = failure.split_once('\n') else { return failure.to_owned() };
     let why = ["FATAL:", "PANIC:", "ERROR:", "error:"].iter().find_map(|word| {
         rest.lines().rev().find_map(|line| line.find(word).and_then(|from| line.get(from..)))
@@ -196,14 +196,14 @@ mod tests {
         Moment::default() + Duration::from_secs(10_000 + seconds)
     }
 
-    fn told(retries: &Retries, now: u64) -> Vec<(String, u32, String)> {
-        retries.told(at(now)).into_iter().map(|one| (one.what, one.tries, one.cause)).collect()
+    fn reported(retries: &Retries, now: u64) -> Vec<(String, u32, String)> {
+        retries.reported(at(now)).into_iter().map(|one| (one.what, one.tries, one.cause)).collect()
     }
 
     #[test]
     fn an_error_of_postgres_is_told_with_its_cause() {
         let told = |cause: &str, fatal: &str| {
-            gist(&format!(
+            summary(&format!(
                 "ended:\n[7] LOG:  starting\n[7] LOG:  {cause}\n[7] FATAL:  {fatal}\n[7] LOG:  shut down"
             ))
         };
@@ -220,23 +220,23 @@ mod tests {
         let fail = |what: &str, cause: &str, now| retries.note(what.into(), cause, "mend it", 1, at(now));
         fail("write", "no room", 0);
         fail("write", "no room", 30);
-        assert_eq!(told(&retries, 59), []);
-        assert_eq!(told(&retries, 60), [("write".into(), 2, "no room".into())]);
+        assert_eq!(reported(&retries, 59), []);
+        assert_eq!(reported(&retries, 60), [("write".into(), 2, "no room".into())]);
         fail("write", "refused", 61);
-        assert_eq!(told(&retries, 62), [("write".into(), 3, "refused".into())], "the newest cause");
+        assert_eq!(reported(&retries, 62), [("write".into(), 3, "refused".into())], "the newest cause");
         retries.succeeded("write");
         fail("write", "no room", 70);
-        assert_eq!(told(&retries, 129), [], "another row of failures");
+        assert_eq!(reported(&retries, 129), [], "another row of failures");
     }
 
     #[test]
     fn what_fails_once_is_not_tried_again_and_what_is_given_up_is_forgotten() {
         let retries = Retries::default();
         retries.note("call".into(), "no such program", "", 1, at(0));
-        assert_eq!(told(&retries, 100), []);
+        assert_eq!(reported(&retries, 100), []);
         retries.note("call".into(), "no such program", "", 1, at(100));
-        assert_eq!(told(&retries, 400).len(), 1);
-        assert_eq!(told(&retries, 401), [], "it was tried every 100 s before");
+        assert_eq!(reported(&retries, 400).len(), 1);
+        assert_eq!(reported(&retries, 401), [], "it was tried every 100 s before");
     }
 
     #[test]
@@ -244,8 +244,8 @@ mod tests {
         let retries = Retries::default();
         retries.note("receive".into(), "nothing after 0/3000148", "", 0, at(0));
         retries.note("receive".into(), "nothing after 0/30001F0", "", 0, at(50));
-        assert_eq!(told(&retries, 5000), [("receive".into(), 0, "nothing after 0/3000148".into())]);
+        assert_eq!(reported(&retries, 5000), [("receive".into(), 0, "nothing after 0/3000148".into())]);
         retries.state("receive", None, "");
-        assert_eq!(told(&retries, 5001), []);
+        assert_eq!(reported(&retries, 5001), []);
     }
 }

@@ -20,7 +20,7 @@ use crate::os::program::pidfd::Pidfd;
 use crate::settings::Settings;
 
 /// How long the release of the lease waits for the callback of a crashed primary.
-const SETTLE: Duration = Duration::from_millis(200);
+const CALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Events that call a callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,14 +63,14 @@ struct CallbackState {
 
 impl CallbackState {
     /// Returns the event for the new state of the server. `role` is `None` if it does not answer.
-    fn look(
+    fn event_for(
         &mut self,
         role: Option<PostgresRole>,
         process: ProcessState,
         job: Option<&Task>,
     ) -> Option<CallbackEvent> {
         self.restarting |= matches!(job, Some(Task::Restart { .. }));
-        let Some(role) = role.and_then(word) else {
+        let Some(role) = role.and_then(role_name) else {
             // A server that only does not answer still runs.
             self.up &= process == ProcessState::Postmaster || self.restarting;
             return None;
@@ -99,7 +99,7 @@ impl CallbackState {
 
     /// Reports a crashed primary as `demoted` as soon as this node is not the leader. A program
     /// that moves its IP address cannot wait until the server runs again.
-    fn given_up(&mut self, process: ProcessState, leads: bool) -> Option<CallbackEvent> {
+    fn demoted_event(&mut self, process: ProcessState, leads: bool) -> Option<CallbackEvent> {
         let ended = !self.up && !self.restarting && process == ProcessState::Gone;
         if !ended || leads || self.role != Some(PRIMARY) {
             return None;
@@ -113,7 +113,7 @@ const PRIMARY: &str = "primary";
 const DEMOTED: &str = "demoted";
 
 /// The role of a running server, as callbacks get it.
-fn word(role: PostgresRole) -> Option<&'static str> {
+fn role_name(role: PostgresRole) -> Option<&'static str> {
     match role {
         PostgresRole::Primary | PostgresRole::Promoted => Some(PRIMARY),
         PostgresRole::Replica => Some("replica"),
@@ -146,21 +146,21 @@ impl Callbacks {
         process: ProcessState,
         job: Option<&Task>,
     ) {
-        if let Some(event) = self.told.look(role, process, job) {
+        if let Some(event) = self.told.event_for(role, process, job) {
             self.call(of, event);
         }
     }
 
     /// Reports that a crashed primary is `demoted`. Returns true if a callback was due.
-    pub fn lost(&mut self, of: &CallbackSettings<'_>, process: ProcessState, leads: bool) -> bool {
-        let event = self.told.given_up(process, leads);
+    pub fn report_demoted(&mut self, of: &CallbackSettings<'_>, process: ProcessState, leads: bool) -> bool {
+        let event = self.told.demoted_event(process, leads);
         event.inspect(|event| self.call(of, *event)).is_some()
     }
 
-    /// Waits until the last program has ended, at most [`SETTLE`].
-    async fn settle(&self) {
+    /// Waits until the last program has ended, at most [`CALLBACK_TIMEOUT`].
+    async fn wait_for_end(&self) {
         if let Some(running) = &self.running {
-            let _ = tokio::time::timeout(SETTLE, running.process.exited()).await;
+            let _ = tokio::time::timeout(CALLBACK_TIMEOUT, running.process.exited()).await;
         }
     }
 
@@ -263,7 +263,7 @@ impl Node {
     /// IP address before another node becomes leader.
     pub(crate) async fn call_back_release(&mut self) {
         if self.notice(None, false) {
-            self.hooks.callbacks.settle().await;
+            self.hooks.callbacks.wait_for_end().await;
         }
     }
 
@@ -271,7 +271,7 @@ impl Node {
         let job = self.jobs.running().map(|job| job.task);
         let (of, process) = (of(&self.config.settings), self.postgres.instance.process());
         self.hooks.callbacks.notice(&of, role, process, job.as_ref());
-        self.hooks.callbacks.lost(&of, process, leads)
+        self.hooks.callbacks.report_demoted(&of, process, leads)
     }
 
     /// Calls `on_stop` if this task has stopped the server.
@@ -309,26 +309,26 @@ mod tests {
     #[test]
     fn a_start_a_silence_and_a_crash() {
         let mut told = CallbackState::default();
-        assert_eq!(told.look(None, ProcessState::Gone, None), None);
-        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
-        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), None);
-        assert_eq!(told.look(None, PM, None), None, "it does not answer");
-        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), None, "and does again");
-        assert_eq!(told.look(None, ProcessState::Gone, None), None);
-        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
+        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
+        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), None);
+        assert_eq!(told.event_for(None, PM, None), None, "it does not answer");
+        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), None, "and does again");
+        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::Start));
     }
 
     #[test]
     fn a_switchover_is_told_as_patroni_tells_it() {
         let mut old = CallbackState::default();
-        assert_eq!(old.look(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Start));
+        assert_eq!(old.event_for(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Start));
         assert_eq!(old.stopped(true), Some("demoted"));
-        assert_eq!(old.look(None, ProcessState::Gone, None), None);
-        assert_eq!(old.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
+        assert_eq!(old.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(old.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
         assert_eq!(old.role, Some("replica"));
         let mut new = CallbackState { role: Some("replica"), up: true, restarting: false };
-        assert_eq!(new.look(Some(PostgresRole::Promoted), PM, None), Some(CallbackEvent::RoleChange));
-        assert_eq!(new.look(Some(PostgresRole::Primary), PM, None), None);
+        assert_eq!(new.event_for(Some(PostgresRole::Promoted), PM, None), Some(CallbackEvent::RoleChange));
+        assert_eq!(new.event_for(Some(PostgresRole::Primary), PM, None), None);
         assert_eq!(
             new.stopped(false),
             Some("primary"),
@@ -340,25 +340,25 @@ mod tests {
     fn a_crashed_primary_is_demoted_with_the_end_of_its_lease() {
         let primary = || CallbackState { role: Some("primary"), up: true, restarting: false };
         let mut told = primary();
-        assert_eq!(told.given_up(PM, false), None, "it runs");
-        assert_eq!(told.look(None, ProcessState::Gone, None), None);
-        assert_eq!(told.given_up(ProcessState::Gone, true), None, "it may be started where it was");
-        assert_eq!(told.given_up(ProcessState::Gone, false), Some(CallbackEvent::RoleChange));
-        assert_eq!((told.role, told.given_up(ProcessState::Gone, false)), (Some("demoted"), None));
-        assert_eq!(told.look(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
+        assert_eq!(told.demoted_event(PM, false), None, "it runs");
+        assert_eq!(told.event_for(None, ProcessState::Gone, None), None);
+        assert_eq!(told.demoted_event(ProcessState::Gone, true), None, "it may be started where it was");
+        assert_eq!(told.demoted_event(ProcessState::Gone, false), Some(CallbackEvent::RoleChange));
+        assert_eq!((told.role, told.demoted_event(ProcessState::Gone, false)), (Some("demoted"), None));
+        assert_eq!(told.event_for(Some(PostgresRole::Replica), PM, None), Some(CallbackEvent::RoleChange));
         let mut told = primary();
         assert_eq!(told.stopped(false), Some("primary"));
-        assert_eq!(told.given_up(ProcessState::Gone, false), None, "its stop was told");
+        assert_eq!(told.demoted_event(ProcessState::Gone, false), None, "its stop was told");
     }
 
     #[test]
     fn a_restart_is_one_event() {
         let mut told = CallbackState { role: Some("primary"), up: true, restarting: false };
         let job = restart();
-        assert_eq!(told.look(None, PM, Some(&job)), None);
-        assert_eq!(told.look(None, ProcessState::Gone, Some(&job)), None);
-        assert_eq!(told.look(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Restart));
-        assert_eq!(told.look(Some(PostgresRole::Primary), PM, None), None);
+        assert_eq!(told.event_for(None, PM, Some(&job)), None);
+        assert_eq!(told.event_for(None, ProcessState::Gone, Some(&job)), None);
+        assert_eq!(told.event_for(Some(PostgresRole::Primary), PM, None), Some(CallbackEvent::Restart));
+        assert_eq!(told.event_for(Some(PostgresRole::Primary), PM, None), None);
     }
 
     /// P273, P274: checks the arguments. A new callback kills the previous one and its children,

@@ -32,16 +32,16 @@ pub fn configured(node: &NodeConfig) -> Vec<CertificateFile> {
 }
 
 /// Returns when each file ends, in seconds since 1970. Files that cannot be read are left out.
-pub fn ends(files: &[CertificateFile]) -> BTreeMap<String, u64> {
+pub fn expiry_times(files: &[CertificateFile]) -> BTreeMap<String, u64> {
     let end = |file: &CertificateFile| match file {
-        CertificateFile::Chain(path) => Some((path.display().to_string(), all_ends(path).min()?)),
-        CertificateFile::Authorities(path) => Some((path.display().to_string(), all_ends(path).max()?)),
+        CertificateFile::Chain(path) => Some((path.display().to_string(), expiry_of_each(path).min()?)),
+        CertificateFile::Authorities(path) => Some((path.display().to_string(), expiry_of_each(path).max()?)),
     };
     // One file can be both. The chains are inserted last, so the earlier end counts.
     files.iter().rev().filter_map(end).collect()
 }
 
-fn all_ends(path: &Path) -> impl Iterator<Item = u64> {
+fn expiry_of_each(path: &Path) -> impl Iterator<Item = u64> {
     let found = CertificateDer::pem_file_iter(path).into_iter().flatten().map_while(Result::ok);
     let read = found.filter_map(|der| Certificate::from_der(&der).ok());
     read.map(|certificate| certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
@@ -63,7 +63,7 @@ mod tests {
         let (path, absent) = (directory.path().join("both.pem"), directory.path().join("absent.pem"));
         std::fs::write(&path, ending_in(2060) + &ending_in(2030)).unwrap();
         let (chain, authorities) = (CertificateFile::Chain(path.clone()), CertificateFile::Authorities(path));
-        let times = |files: &[CertificateFile]| ends(files).into_values().collect::<Vec<_>>();
+        let times = |files: &[CertificateFile]| expiry_times(files).into_values().collect::<Vec<_>>();
         assert_eq!(times(&[chain.clone(), CertificateFile::Chain(absent)]), [1_893_456_000]);
         assert_eq!(times(std::slice::from_ref(&authorities)), [2_840_140_800]);
         assert_eq!(times(&[chain, authorities]), [1_893_456_000]);

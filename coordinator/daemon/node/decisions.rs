@@ -9,7 +9,7 @@ use api::status::Retrying;
 use config::NodeName;
 use coordinator::{
     Decision, ElectionMemory, KnownStore, MemberProgress, Memory, PossibleLeaders, Reason,
-    ReplacedSyncRecord, StoreMemory, SyncMemory, Task, joins,
+    ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
 };
 use dcs::{Lsn, Moment};
 use serde::{Deserialize, Serialize};
@@ -17,13 +17,13 @@ use tokio::task::JoinSet;
 
 use crate::log;
 use crate::log::RateLimit;
-use crate::log::retries::{STORE, gist};
+use crate::log::retries::{STORE, summary};
 use crate::node::Node;
 use crate::postgres::progress::ClonePhase;
 use crate::postgres::status_query::ServerStatus;
-use crate::postgres::{Paths, files, off_loop, start_stop};
+use crate::postgres::{Paths, files, run_blocking, start_stop};
 use crate::recorder::Recorder;
-use crate::settings::{WAY_OUT, open_because};
+use crate::settings::{WAY_OUT, why_without_login};
 
 /// The decisions of this node.
 pub struct Decisions {
@@ -83,7 +83,7 @@ const READ_AGAIN: Duration = Duration::from_secs(5);
 pub struct SavedMemory {
     file: PathBuf,
     scope: String,
-    kept: Option<MemoryFile>,
+    saved: Option<MemoryFile>,
     /// At most one write at a time, so that a slow disk does not block the loop.
     writing: JoinSet<(MemoryFile, io::Result<()>)>,
     /// Why the last write failed.
@@ -98,7 +98,7 @@ impl SavedMemory {
     /// Loads the file of an earlier run. If it cannot be read, logs an error and starts without it.
     pub fn load(paths: &Paths, scope: &str) -> Self {
         let file = paths.beside(".known");
-        let (kept, unreadable) = match read_kept(&file, scope) {
+        let (kept, unreadable) = match read_file(&file, scope) {
             Ok(kept) => (kept, None),
             Err(error) => (None, Some(format!("{} cannot be read ({error})", file.display()))),
         };
@@ -110,7 +110,7 @@ impl SavedMemory {
         Self {
             file,
             scope: scope.to_owned(),
-            kept,
+            saved: kept,
             writing: JoinSet::new(),
             failed: None,
             unreadable,
@@ -131,9 +131,9 @@ impl SavedMemory {
             return false;
         }
         if let Some(Ok(Ok(kept))) = self.reading.try_join_next() {
-            (self.kept, self.unreadable) = (kept, None);
+            (self.saved, self.unreadable) = (kept, None);
             tracing::info!("{} was read", self.file.display());
-            if self.kept.is_some() {
+            if self.saved.is_some() {
                 let earlier = self.memory();
                 memory.store.known = earlier.store.known;
                 memory.store.possible_leaders.names.extend(earlier.store.possible_leaders.names);
@@ -145,7 +145,7 @@ impl SavedMemory {
         if self.reading.is_empty() && Moment::now().since(self.read_at) >= READ_AGAIN {
             self.read_at = Moment::now();
             let (file, scope) = (self.file.clone(), self.scope.clone());
-            self.reading.spawn_blocking(move || read_kept(&file, &scope));
+            self.reading.spawn_blocking(move || read_file(&file, &scope));
         }
         false
     }
@@ -153,12 +153,12 @@ impl SavedMemory {
     /// Returns true if this cluster may have had other members than `me` before.
     pub fn may_have_others(&self, me: &NodeName) -> bool {
         let others = |kept: &MemoryFile| kept.members.keys().any(|name| name != me);
-        self.unreadable.is_some() || self.kept.as_ref().is_some_and(others)
+        self.unreadable.is_some() || self.saved.as_ref().is_some_and(others)
     }
 
     /// The memory with which the daemon starts.
     pub fn memory(&self) -> Memory {
-        let Some(kept) = &self.kept else { return Memory::default() };
+        let Some(kept) = &self.saved else { return Memory::default() };
         let former_members = kept.members.keys().cloned().collect();
         let (known, possible_leaders) = (kept.known, kept.possible_leaders.clone());
         let replaced_record = kept.replaced_record.clone();
@@ -172,17 +172,17 @@ impl SavedMemory {
 
     /// The saved members and their addresses.
     pub fn members(&self) -> BTreeMap<NodeName, String> {
-        self.kept.as_ref().map(|kept| kept.members.clone()).unwrap_or_default()
+        self.saved.as_ref().map(|kept| kept.members.clone()).unwrap_or_default()
     }
 
     /// Saves the state if it changed. A failed write is tried again in a later cycle.
-    pub fn keep(&mut self, memory: &Memory, addresses: &BTreeMap<NodeName, String>) {
+    pub fn save(&mut self, memory: &Memory, addresses: &BTreeMap<NodeName, String>) {
         if self.unreadable.is_some() {
             return;
         }
         if let Some(Ok((written, result))) = self.writing.try_join_next() {
             match result {
-                Ok(()) => (self.kept, self.failed) = (Some(written), None),
+                Ok(()) => (self.saved, self.failed) = (Some(written), None),
                 Err(error) => {
                     let why = format!("{} was not written, trying on: {error}", self.file.display());
                     if self.failed.as_ref() != Some(&why) {
@@ -192,8 +192,8 @@ impl SavedMemory {
                 }
             }
         }
-        let members = addresses.iter().filter(|(name, _)| memory.awaits(name));
-        let kept = self.kept.as_ref();
+        let members = addresses.iter().filter(|(name, _)| memory.knows_member(name));
+        let kept = self.saved.as_ref();
         let same = kept.is_some_and(|kept| {
             kept.scope == self.scope
                 && kept.known == memory.store.known
@@ -210,7 +210,7 @@ impl SavedMemory {
             known: memory.store.known,
             members,
             replaced_record: memory.sync.replaced_record.clone(),
-            possible_leaders: memory.store.possible_leaders.lasting(),
+            possible_leaders: memory.store.possible_leaders.persistent(),
         };
         let file = self.file.clone();
         self.writing.spawn_blocking(move || {
@@ -221,7 +221,7 @@ impl SavedMemory {
 }
 
 /// Reads the file. `None` if there is none, or if it belongs to another cluster.
-fn read_kept(file: &Path, scope: &str) -> io::Result<Option<MemoryFile>> {
+fn read_file(file: &Path, scope: &str) -> io::Result<Option<MemoryFile>> {
     let text = match std::fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
@@ -232,7 +232,7 @@ fn read_kept(file: &Path, scope: &str) -> io::Result<Option<MemoryFile>> {
 
 impl Node {
     /// Logs a reason when it changes, and once per `loop_wait`, as Patroni does (P279).
-    pub(crate) fn say(&mut self, decision: &Decision, now: Moment) {
+    pub(crate) fn log_decision(&mut self, decision: &Decision, now: Moment) {
         let changed = self.decisions.last.as_ref().is_none_or(|last| last.because != decision.because);
         let once = self.config.settings.node.log.deduplicate_heartbeats;
         if changed || (!once && now.since(self.decisions.logged_at) >= self.config.settings.cluster.loop_wait)
@@ -241,12 +241,12 @@ impl Node {
             let site = self.config.settings.cluster.standby_cluster.is_some();
             let line = line(&decision.because, &self.config.settings.node.name, site);
             // If the node fails to rejoin for the same reason, log it rarely.
-            let known = !self.decisions.log_limit.rare(&line, now);
-            if known && !decision.refuses() && rejoins_in_vain(decision) {
+            let known = !self.decisions.log_limit.allows_rarely(&line, now);
+            if known && !decision.cannot_join() && cannot_rejoin(decision) {
                 return;
             }
             match progress.doing {
-                _ if decision.refuses() => tracing::error!(target: log::CRITICAL, "{line}"),
+                _ if decision.cannot_join() => tracing::error!(target: log::CRITICAL, "{line}"),
                 ClonePhase::Nothing if needs_a_person(&decision.because) => tracing::warn!("{line}"),
                 ClonePhase::Nothing => tracing::info!("{line}"),
                 _ => tracing::info!("{line} ({progress})"),
@@ -256,9 +256,9 @@ impl Node {
     }
 
     /// Logs a failure in full, but rarely if it repeats. Returns its summary.
-    pub(crate) fn complain(&mut self, task: &Task, failure: &str) -> String {
-        let gist = gist(failure);
-        let news = self.decisions.log_limit.rare(&format!("{task} failed: {gist}"), Moment::now());
+    pub(crate) fn log_failure(&mut self, task: &Task, failure: &str) -> String {
+        let gist = summary(failure);
+        let news = self.decisions.log_limit.allows_rarely(&format!("{task} failed: {gist}"), Moment::now());
         if news || self.decisions.memory.failure.is_none() {
             tracing::error!("{task} failed: {failure}");
         }
@@ -267,10 +267,10 @@ impl Node {
 }
 
 /// Returns true if this node has failed to rejoin more than once.
-fn rejoins_in_vain(decision: &Decision) -> bool {
+fn cannot_rejoin(decision: &Decision) -> bool {
     let back = matches!(decision.because, Reason::Leading | Reason::StandbyLeading | Reason::Following(_));
     let failed = decision.memory.failure.as_ref().filter(|last_failure| last_failure.times > 1);
-    !back && failed.is_some_and(|last_failure| joins(&last_failure.task))
+    !back && failed.is_some_and(|last_failure| is_rejoin(&last_failure.task))
 }
 
 /// Returns true if the operator must act, or should look at the node.
@@ -352,7 +352,7 @@ impl Node {
     pub(crate) fn note_progress(&self, decision: &Decision) {
         let way_out = decision.memory.failure.as_ref().map_or(
             "matriarchctl why shows what each member waits for; start the members that are down",
-            |last_failure| way_out(&last_failure.task),
+            |last_failure| advice(&last_failure.task),
         );
         match decision.because.progress() {
             MemberProgress::Done => self.retries.succeeded(ROLE),
@@ -387,7 +387,7 @@ impl Node {
             _ => return,
         };
         match failure {
-            Some(failure) => self.retries.failed(what, &failure, way_out(task)),
+            Some(failure) => self.retries.failed(what, &failure, advice(task)),
             None => self.retries.succeeded(what),
         }
     }
@@ -407,8 +407,8 @@ impl Node {
             self.postgres.instance.locked_out(),
             "correct what the server says, or postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
         );
-        self.retries.state(FAILSAFE, self.failsafe.unwritten(), "look whether the store takes writes");
-        let alive = self.lease.state.borrow().alive.clone();
+        self.retries.state(FAILSAFE, self.failsafe.write_error(), "look whether the store takes writes");
+        let alive = self.lease.state.borrow().kill_error.clone();
         self.retries.state(KILL, alive, "restart this host, because clients may still write here");
         let SavedMemory { failed, unreadable, .. } = &self.decisions.saved_memory;
         self.retries.state(
@@ -417,18 +417,20 @@ impl Node {
             "make room there, or give the folder to the user of matriarch",
         );
         self.retries.state(RECALL, unreadable.clone(), UNREADABLE);
-        let unguarded = self.lease.state.borrow().unguarded.clone();
+        let unguarded = self.lease.state.borrow().no_fencer.clone();
         self.retries.state(
             FENCER,
             unguarded,
             "put matriarch-fencer beside matriarch; without it this node does not lead",
         );
-        let unwatched = self.lease.flags.fence.unwatched();
+        let unwatched = self.lease.flags.fencer.without_watchdog();
         self.retries.state(WATCHDOG, unwatched, "correct the section watchdog or the device's owner; while it is required this node does not lead");
-        let open = self.lease.flags.fence.without_firewall();
+        let open = self.lease.flags.fencer.without_firewall();
         self.retries.state(FIREWALL, open, "while it is required this node does not lead");
-        let open =
-            open_because(&self.config.settings.node.restapi, self.store.watched.borrow().view.as_deref());
+        let open = why_without_login(
+            &self.config.settings.node.restapi,
+            self.store.watched.borrow().view.as_deref(),
+        );
         let was_open = self.retries.is_known(REST);
         match (&open, was_open) {
             (Some(cause), false) => tracing::warn!(
@@ -439,12 +441,12 @@ impl Node {
             _ => {}
         }
         self.retries.state(REST, open, WAY_OUT);
-        self.retries.told(now)
+        self.retries.reported(now)
     }
 }
 
 /// What the operator can do about a failing job.
-fn way_out(task: &Task) -> &'static str {
+fn advice(task: &Task) -> &'static str {
     match task {
         Task::Rewind { .. } | Task::Clone { .. } | Task::Reclone { .. } | Task::Restore => {
             "correct the cause; it is tried again automatically; matriarchctl reinit makes a new copy"
@@ -459,29 +461,39 @@ fn way_out(task: &Task) -> &'static str {
 /// Name of this work in the list of retries.
 const RECEIVE: &str = "receive WAL from the server that it follows";
 /// Time without WAL before the warning.
-const DRY: Duration = Duration::from_secs(15);
+const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
 /// Timeout for reading the end of the Postgres log.
-const READ: Duration = Duration::from_millis(300);
+const LOG_READ_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Node {
     /// Warns if this standby receives no WAL from its upstream server.
     pub(crate) async fn watch_stream(&mut self, because: &Reason) {
         let now = Moment::now();
         let follows = matches!(because, Reason::Following(_)) && !self.config.settings.node.tags.nostream;
-        let position = self.postgres.instance.look().filter(|_| follows).and_then(|(_, look)| dry(look));
+        let position = self
+            .postgres
+            .instance
+            .last_status()
+            .filter(|_| follows)
+            .and_then(|(_, server_status)| position_without_stream(server_status));
         self.postgres.no_wal_since = position
             .map(|at| self.postgres.no_wal_since.filter(|(_, before)| *before == at).unwrap_or((now, at)));
-        let Some((since, _)) = self.postgres.no_wal_since.filter(|(since, _)| now.since(*since) >= DRY)
+        let Some((since, _)) =
+            self.postgres.no_wal_since.filter(|(since, _)| now.since(*since) >= NO_WAL_WARNING_DELAY)
         else {
             self.retries.succeeded(RECEIVE);
             return;
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
         let (log, from) = (self.config.settings.paths.log.clone(), postmaster.log_from());
-        let end = tokio::time::timeout(READ, off_loop(move || Ok(start_stop::log_tail(&log, from)))).await;
+        let end = tokio::time::timeout(
+            LOG_READ_TIMEOUT,
+            run_blocking(move || Ok(start_stop::log_tail(&log, from))),
+        )
+        .await;
         let said = end.ok().and_then(Result::ok).unwrap_or_default();
-        let why = gist(&format!("Postgres's log says:\n{said}"));
-        if self.decisions.log_limit.rare("this standby receives nothing", now) {
+        let why = summary(&format!("Postgres's log says:\n{said}"));
+        if self.decisions.log_limit.allows_rarely("this standby receives nothing", now) {
             tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
         }
         let way_out = "correct what that line says; pg_hba.conf and max_wal_senders are the leader's";
@@ -490,9 +502,10 @@ impl Node {
 }
 
 /// The position of a standby that does not stream.
-fn dry(look: &ServerStatus) -> Option<Lsn> {
-    let streams = look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
-    (look.in_recovery && !streams).then(|| look.position())
+fn position_without_stream(server_status: &ServerStatus) -> Option<Lsn> {
+    let streams =
+        server_status.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+    (server_status.in_recovery && !streams).then(|| server_status.position())
 }
 
 #[cfg(test)]
@@ -515,13 +528,13 @@ mod saved_memory_tests {
         memory.election.members = [name.clone()].into();
         memory.sync.replaced_record = Some(ReplacedSyncRecord { record, timeline: dcs::Timeline(3) });
         let addresses = BTreeMap::from([(name.clone(), "http://a".to_owned())]);
-        first.keep(&memory, &addresses);
+        first.save(&memory, &addresses);
         while first.members() != addresses {
             tokio::task::yield_now().await;
-            first.keep(&memory, &addresses);
+            first.save(&memory, &addresses);
         }
         let later = SavedMemory::load(&paths, "demo");
-        assert_eq!(later.memory(), memory.lasting());
+        assert_eq!(later.memory(), memory.persistent());
         assert_eq!(later.members(), addresses);
         assert_eq!(SavedMemory::load(&paths, "other").memory(), Memory::default());
         // A file of a version without addresses.
@@ -538,7 +551,7 @@ mod saved_memory_tests {
         let mut damaged = SavedMemory::load(&paths, "demo");
         let mut memory = Memory::default();
         assert_eq!(damaged.memory(), memory);
-        damaged.keep(&memory, &BTreeMap::new());
+        damaged.save(&memory, &BTreeMap::new());
         assert!(damaged.unreadable.is_some() && damaged.writing.is_empty());
         let known = KnownStore { epoch: Some(dcs::Epoch(7)), ..KnownStore::default() };
         std::fs::write(&file, serde_json::to_vec(&known).unwrap()).unwrap();
@@ -569,8 +582,8 @@ mod log_decision_tests {
     fn the_summary_of_a_log_is_its_fatal_line() {
         let failure = "Postgres ended while starting. Its log says:\n2026-12-18 02:00:01 UTC [7] LOG:  starting\n\
                        2026-12-18 02:00:02 UTC [7] FATAL:  could not bind\n2026-12-18 02:00:02 UTC [7] LOG:  shut down";
-        assert_eq!(gist(failure), "Postgres ended while starting. Its log says: FATAL:  could not bind");
-        assert_eq!(gist("no room"), "no room");
+        assert_eq!(summary(failure), "Postgres ended while starting. Its log says: FATAL:  could not bind");
+        assert_eq!(summary("no room"), "no room");
     }
 
     #[test]

@@ -13,21 +13,21 @@ use crate::jobs::archive::standby_conf;
 use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
 use crate::postgres::replication::UpstreamChange;
-use crate::postgres::{conninfo, off_loop, replication, slots};
+use crate::postgres::{conninfo, replication, run_blocking, slots};
 use crate::settings::source;
 
 /// Name of this work in the list of retries.
 const STEPS: &str = "do what it decided";
 /// Delay before a failed step is tried again.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader waits for one step. A write to the store may still succeed after that.
-const STEP: Duration = Duration::from_millis(700);
+const STEP_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl Node {
     /// Runs the steps of one decision.
     pub(crate) async fn execute(&mut self, steps: &[Step]) {
         for step in steps {
-            let urgent = self.urgent(step);
+            let urgent = self.interruption(step);
             let done = tokio::select! {
                 biased;
                 done = self.step(step) => done,
@@ -36,9 +36,9 @@ impl Node {
             if let Err(error) = done {
                 // The next cycle observes the new state and decides again.
                 let now = Moment::now();
-                self.wakeup.at = self.wakeup.at.min(now + RETRY);
+                self.wakeup.at = self.wakeup.at.min(now + RETRY_DELAY);
                 let said = format!("{step} failed: {error:#}");
-                if self.decisions.log_limit.news("step", &said, now) {
+                if self.decisions.log_limit.allows("step", &said, now) {
                     tracing::warn!("{said}");
                 }
                 self.retries.failed(STEPS, &said, "correct the cause; it is tried again automatically");
@@ -51,7 +51,7 @@ impl Node {
     /// Returns if the current step must be interrupted: the lease expired, Postgres ended, or the
     /// step takes too long. Health checks read the last cycle, so a slow step would make the leader
     /// look dead.
-    fn urgent(&self, step: &Step) -> impl Future<Output = &'static str> + use<> {
+    fn interruption(&self, step: &Step) -> impl Future<Output = &'static str> + use<> {
         let mut lease = self.lease.state.clone();
         // Releasing the lease is not a loss of the lease.
         let leads = lease.borrow().leading().is_some() && !matches!(step, Step::Release { .. });
@@ -75,7 +75,7 @@ impl Node {
             };
             tokio::select! {
                 () = lapsed, if leads => "the leader lease has run out",
-                () = tokio::time::sleep(STEP), if leads => "it takes too long",
+                () = tokio::time::sleep(STEP_TIMEOUT), if leads => "it takes too long",
                 () = ended => "Postgres has ended",
             }
         }
@@ -117,7 +117,7 @@ impl Node {
                 tracing::info!("acquired the leader lease");
                 self.expect_smoke_test();
                 if takes_over {
-                    self.taken_over();
+                    self.finish_takeover();
                 }
                 if let Some(held) = self.lease.state.borrow().held {
                     self.store.sync_writes.leader_key_written(held.revision);
@@ -161,20 +161,20 @@ impl Node {
                 let detach_request = held.map(|held| json!({"name": me.as_str(), "epoch": held.epoch.0}));
                 self.members.peers.ask(names, detach_request.as_ref());
             }
-            Step::SeekLeave(names) => self.seek_leave(names),
-            Step::SeekVotes { names, epoch } => self.seek_votes(names, *epoch),
-            Step::GoOn { epoch, sent, span, until } => self.go_on(*epoch, *sent, *span, *until),
+            Step::RequestPromises(names) => self.request_promises(names),
+            Step::RequestVotes { names, epoch } => self.request_votes(names, *epoch),
+            Step::ExtendLease { epoch, sent, span, until } => self.extend_lease(*epoch, *sent, *span, *until),
             Step::ReadLeaderHistory(member) => self.read_leader_history(member)?,
             Step::Follow(upstream) => self.follow(upstream.as_ref()).await?,
             Step::Slots(changes) => self.change_slots(changes).await?,
             Step::WriteHistory => self.write_history().await?,
             Step::WriteSync { sync, guard } => self.write_sync(Some(sync), *guard).await?,
             Step::DeleteSync { guard } => self.write_sync(None, Some(*guard)).await?,
-            Step::SetNames(names) => self.set_names(names).await?,
-            Step::Evict(pids) => self.evict(pids).await?,
+            Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
+            Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
             Step::Begin(task) => self.begin(task.clone()),
             Step::Cancel => self.cancel(),
-            Step::SeekConsent(id) => self.seek_consent(*id),
+            Step::CheckReinit(id) => self.begin_reinit_check(*id),
             Step::Answer(id, reply) => self.answer(*id, reply),
             Step::Exit { code } => self.requests.exit_code = Some(*code),
         }
@@ -202,9 +202,13 @@ impl Node {
             view: self.store.watched.borrow().view.clone().unwrap_or_default(),
             postmaster: self.postgres.instance.postmaster(),
             session: self.postgres.instance.session(),
-            directory: self.postgres.instance.disk().found().and_then(|found| found.identity),
+            directory: self.postgres.instance.disk().last_result().and_then(|found| found.identity),
             progress: self.jobs.progress_sender(),
-            unpromoted: self.decisions.memory.failed(|task| matches!(task, Task::Promote { .. })).is_some(),
+            unpromoted: self
+                .decisions
+                .memory
+                .last_failure(|task| matches!(task, Task::Promote { .. }))
+                .is_some(),
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
             replacement: None,
@@ -231,7 +235,7 @@ impl Node {
     }
 
     /// Checks in the background if the local copy may be replaced. This asks the leader's server.
-    fn seek_consent(&mut self, id: u64) {
+    fn begin_reinit_check(&mut self, id: u64) {
         let Some(leader) = self
             .store
             .watched
@@ -244,8 +248,8 @@ impl Node {
         };
         let entry = self.requests.reinit_entry(id);
         let context = self.context();
-        self.requests.reinit_checks.seek(id, leader, entry, context);
-        self.requests.set_consent(id, ReinitCheck::Asked);
+        self.requests.reinit_checks.begin(id, leader, entry, context);
+        self.requests.set_reinit_check(id, ReinitCheck::Asked);
     }
 
     /// Releases the leader lease and publishes the last position of this server.
@@ -267,7 +271,7 @@ impl Node {
         };
         self.call_back_release().await;
         // Wait for pending writes: an older status would overwrite the last one.
-        self.publisher.writes.settle(Duration::from_millis(200)).await;
+        self.publisher.writes.wait_for_writes(Duration::from_millis(200)).await;
         let epoch = self.lease.state.borrow().held.map(|held| held.epoch);
         let released = self.lease.release(status).await;
         // Even if the request failed, this node is not the leader in that epoch any more.
@@ -306,13 +310,13 @@ impl Node {
         if let Some(upstream) = upstream {
             let logins = settings.logins(upstream);
             let file = settings.paths.pgpass.clone();
-            off_loop(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
+            run_blocking(move || conninfo::write_pgpass(&file, &logins.iter().collect::<Vec<_>>())).await?;
         }
         let limits = self.limits().await;
         let conf = standby_conf(&settings, upstream, &limits).await;
         let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
-        self.postgres.instance.follows(upstream.cloned());
-        if let Some(called) = &mut self.members.peers.called {
+        self.postgres.instance.set_upstream(upstream.cloned());
+        if let Some(called) = &mut self.members.peers.detach_request {
             called.turned = upstream.is_none().then(Moment::now);
         }
         if followed == UpstreamChange::NeedsRestart {
@@ -358,8 +362,8 @@ impl Node {
         let timeline = self
             .postgres
             .instance
-            .look()
-            .map(|(_, look)| look.timeline)
+            .last_status()
+            .map(|(_, server_status)| server_status.timeline)
             .context("Postgres does not answer")?;
         let known = self
             .store
@@ -402,10 +406,10 @@ impl Node {
     fn answer(&mut self, id: u64, reply: &RequestReply) {
         let Some((request, answer)) = self.requests.remove(id) else { return };
         if self.requests.is_replacement(id) {
-            self.postgres.backups.look_for_copy();
+            self.postgres.backups.check_for_copy();
         }
         let unfiltered = matches!(
-            request.wish,
+            request.action,
             RequestedAction::Restart { role: None, below_version: None, if_pending: false, .. }
         );
         let reply = match reply {
@@ -442,31 +446,31 @@ fn does_not_lead(acquired: &anyhow::Result<bool>) -> bool {
 }
 
 /// Updates the node with the result of a job.
-pub fn merge(node: &mut Node, done: &FinishedJob) {
+pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
     match &done.result {
         // The checkpoint changed `pg_control`.
-        Ok(JobEffect::Same) if done.task == Task::Checkpoint => node.postgres.instance.rewritten(),
-        Ok(JobEffect::Same | JobEffect::Kept(_)) => {}
+        Ok(JobEffect::Unchanged) if done.task == Task::Checkpoint => node.postgres.instance.invalidate(),
+        Ok(JobEffect::Unchanged | JobEffect::NotStopped(_)) => {}
         Ok(JobEffect::Started(postmaster, upstream) | JobEffect::Starting(postmaster, upstream)) => {
             // A standby that restarted may have kept an upstream that was not known. Then read it.
-            node.postgres.instance.started(Arc::clone(postmaster), upstream.clone().map(Some));
-            Arc::make_mut(&mut node.config.settings).locate();
+            node.postgres.instance.note_start(Arc::clone(postmaster), upstream.clone().map(Some));
+            Arc::make_mut(&mut node.config.settings).read_address();
             // The server may have been started with older settings.
             node.config.must_apply = true;
             // A start applies all parameters, so check again which ones wait for a restart.
             node.config.pending_check_at = Moment::default();
         }
-        Ok(JobEffect::Promoted) => node.postgres.instance.follows(None),
-        Ok(JobEffect::Stopped) => node.postgres.instance.ended(true),
-        Ok(JobEffect::OtherData) => {
-            node.postgres.instance.ended(true);
+        Ok(JobEffect::Promoted) => node.postgres.instance.set_upstream(None),
+        Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
+        Ok(JobEffect::DataReplaced) => {
+            node.postgres.instance.note_end(true);
             node.background.quarantine_worker.start_round_now();
         }
         // A failed checkpoint does not affect the server.
         Err(_) if done.task == Task::Checkpoint => {}
         // The state is unknown: observe it again.
         Err(_) => {
-            node.postgres.instance.lost();
+            node.postgres.instance.note_failed_job();
             node.postgres.wal_end.forget();
         }
     }

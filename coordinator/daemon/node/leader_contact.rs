@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use config::{NodeName, SynchronousMode};
 use coordinator::LeaderSilence;
-use dcs::{ClusterView, Epoch, Lsn, Moment, spoken};
+use dcs::{ClusterView, Epoch, Lsn, Moment, format_duration};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ const ATTEMPTS: u32 = 4;
 const REMEMBERED: usize = 16;
 
 /// How long a silence that has ended makes the timeout longer.
-const MEASURED: Duration = Duration::from_secs(3600);
+const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(3600);
 /// The timeout grows to at most this many times `failure_timeout`. A longer silence is an outage,
 /// and says nothing about the network.
 const LONGEST: u32 = 4;
@@ -49,7 +49,7 @@ impl MeasuredSilence {
 
     /// Returns the timeout in force: twice the measured silence, and at least `failure_timeout`.
     fn timeout(&self, now: Moment, failure_timeout: Duration) -> Duration {
-        let length = if now.since(self.ended) < MEASURED { self.length } else { Duration::ZERO };
+        let length = if now.since(self.ended) < MEASUREMENT_LIFETIME { self.length } else { Duration::ZERO };
         (length * 2).clamp(failure_timeout, failure_timeout * LONGEST)
     }
 }
@@ -119,8 +119,8 @@ impl Node {
     /// Chooses the leader whose host is watched, and returns its silence.
     pub(crate) fn leader_silence(&mut self, view: Option<&ClusterView>) -> Option<LeaderSilence> {
         let cluster = &self.config.settings.cluster;
-        let look = self.postgres.instance.look().map(|(_, look)| look);
-        let standby = look.filter(|look| look.in_recovery);
+        let server_status = self.postgres.instance.last_status().map(|(_, server_status)| server_status);
+        let standby = server_status.filter(|server_status| server_status.in_recovery);
         let waits = cluster.synchronous.mode != SynchronousMode::Off
             && !cluster.failover.failure_timeout.is_zero()
             && !cluster.pause;
@@ -205,8 +205,8 @@ async fn watch_leader(target: &ContactTarget, silent_since: &watch::Sender<Optio
                         "failure_timeout is too short for this network: {} was silent for {} and then answered; for one hour \
                          this node waits {}",
                         target.leader,
-                        spoken(&length),
-                        spoken(&measured.timeout(now, target.failure_timeout))
+                        format_duration(&length),
+                        format_duration(&measured.timeout(now, target.failure_timeout))
                     );
                 }
                 unanswered.retain(|at| *at > began);
@@ -235,11 +235,11 @@ async fn watch_leader(target: &ContactTarget, silent_since: &watch::Sender<Optio
 
 /// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
 async fn is_reached(target: &ContactTarget) -> bool {
-    let patience = target.failure_timeout * 2;
-    let rest = async { timeout(patience, accepts(&target.rest)).await.unwrap_or(false) };
+    let time_limit = target.failure_timeout * 2;
+    let rest = async { timeout(time_limit, accepts(&target.rest)).await.unwrap_or(false) };
     let postgres = async {
         sleep(target.failure_timeout / ATTEMPTS).await;
-        timeout(patience, accepts(&target.postgres)).await.unwrap_or(false)
+        timeout(time_limit, accepts(&target.postgres)).await.unwrap_or(false)
     };
     let (mut rest, mut postgres) = (pin!(rest), pin!(postgres));
     tokio::select! {
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn the_timeout_follows_the_silences_that_ended() {
-        let (second, now) = (Duration::from_secs(1), Moment::default() + MEASURED * 2);
+        let (second, now) = (Duration::from_secs(1), Moment::default() + MEASUREMENT_LIFETIME * 2);
         let mut measured = MeasuredSilence::default();
         assert!(!measured.note(second / 4, now, second));
         assert!(!measured.note(second * 30, now, second), "an outage");
@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(measured.timeout(now, second), second * 3 / 2);
         assert!(measured.note(second * 3, now, second));
         assert_eq!(measured.timeout(now, second), second * LONGEST);
-        assert_eq!(measured.timeout(now + MEASURED, second), second);
+        assert_eq!(measured.timeout(now + MEASUREMENT_LIFETIME, second), second);
     }
 
     /// A listener that never accepts stands for a frozen or busy process: its kernel answers.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::NodeName;
-use coordinator::{FencerAnswer, Observation, fencer_terms};
+use coordinator::{FencerAnswer, Observation, fencer_permission};
 use dcs::{ClusterView, Epoch, Moment};
 use fencing::protocol::RemoteTerms;
 use fencing::remote::{FencerKey, FencerRequest, FencerVerdict, PACKET, first_nonce};
@@ -25,7 +25,7 @@ const FORGET: u64 = 3;
 /// After this many, the address is looked up again.
 const GIVE_UP: u64 = 60;
 /// Time limit for the name service, and the pause after a failure.
-const LOOKUP: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fencer that is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,8 @@ impl LeaderFencer {
 impl Node {
     /// Chooses the fencer that this standby asks, and returns its last answer.
     pub(crate) fn ask_fencer(&mut self, view: Option<&ClusterView>) -> Option<FencerAnswer> {
-        let is_standby = self.postgres.instance.look().is_some_and(|(_, look)| look.in_recovery);
+        let is_standby =
+            self.postgres.instance.last_status().is_some_and(|(_, server_status)| server_status.in_recovery);
         let (node, cluster) = (&self.config.settings.node, &self.config.settings.cluster);
         let is_on =
             node.matriarch.remote_fencing && !cluster.pause && !cluster.failover.failure_timeout.is_zero();
@@ -98,10 +99,10 @@ impl Node {
 
     /// Lets the own fencer answer standbys while this node leads with a running primary.
     pub(crate) fn let_fencer_answer(&self, seen: &Observation) {
-        let fence = &self.lease.flags.fence;
+        let fence = &self.lease.flags.fencer;
         let terms = || {
-            let (held, patience) =
-                fencer_terms(seen).filter(|_| self.config.settings.node.matriarch.remote_fencing)?;
+            let (held, time_limit) =
+                fencer_permission(seen).filter(|_| self.config.settings.node.matriarch.remote_fencing)?;
             Some(RemoteTerms {
                 address: fence.rest_address()?,
                 key: FencerKey::derive(
@@ -111,7 +112,7 @@ impl Node {
                 epoch: held.epoch,
                 revision: held.revision,
                 daemon: std::process::id(),
-                patience,
+                time_limit,
             })
         };
         fence.set_remote(terms());
@@ -133,12 +134,12 @@ async fn run(
                 if let Some((socket, address)) = open(asked).await {
                     ask(asked, (&socket, address), (&answer, &kill), &mut logged).await;
                 }
-                complain(
+                log_problem(
                     asked,
                     "does not answer on the UDP port of its restapi.connect_address",
                     &mut logged,
                 );
-                sleep(LOOKUP).await;
+                sleep(LOOKUP_TIMEOUT).await;
             }
         };
         tokio::select! {
@@ -155,7 +156,7 @@ async fn run(
 /// several addresses may answer from another one.
 async fn open(asked: &AskedFencer) -> Option<(UdpSocket, SocketAddr)> {
     let (host, port) = &asked.address;
-    let found = timeout(LOOKUP, lookup_host((host.as_str(), *port))).await.ok()?.ok()?;
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host((host.as_str(), *port))).await.ok()?.ok()?;
     let address = found.min_by_key(SocketAddr::is_ipv6)?;
     let any = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     Some((UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?, address))
@@ -184,7 +185,7 @@ async fn ask(
                     FencerVerdict::DaemonAwaited(left) => due = due.min(Moment::now() + left),
                     FencerVerdict::DaemonAbsent(since) => absent_since = Some(since),
                     FencerVerdict::Fenced(revision) => fenced = Some(revision),
-                    FencerVerdict::WrongSecret => complain(asked, "has another secret of the members", logged),
+                    FencerVerdict::WrongSecret => log_problem(asked, "has another secret of the members", logged),
                     FencerVerdict::DaemonPresent | FencerVerdict::OtherEpoch(_) => {}
                 }
                 let told = FencerAnswer { leader: asked.leader.clone(), epoch: asked.epoch, fenced };
@@ -205,7 +206,7 @@ async fn ask(
 }
 
 /// Logs once for each leader why its fencer cannot be used.
-fn complain(asked: &AskedFencer, why: &str, logged: &mut bool) {
+fn log_problem(asked: &AskedFencer, why: &str, logged: &mut bool) {
     if !std::mem::replace(logged, true) {
         tracing::info!(
             "the fencer of {} {why}: if that daemon freezes, a failover waits for the end of the lease (matriarch.remote_fencing)",

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use crate::backup::BackupWorker;
 use crate::data_dir::deletion_watch::DeletionWatch;
 use crate::instance::Instance;
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::node::replication_slots::{LogicalSlots, SlotSyncAttempts};
 use crate::node::statistics::StatisticsReader;
 use crate::node::takeover::Takeover;
@@ -86,7 +86,7 @@ pub struct WalEnd {
     at: Option<ServerStop>,
     end: Option<Lsn>,
     /// The end is being read.
-    open: bool,
+    is_reading: bool,
     reading: JoinSet<(ServerStop, Option<Lsn>)>,
 }
 
@@ -106,7 +106,7 @@ impl WalEnd {
             if process != ProcessState::Gone {
                 return None;
             }
-            (self.at, self.open) = (Some(stop), true);
+            (self.at, self.is_reading) = (Some(stop), true);
             self.reading.abort_all();
             let (paths, (_, leads)) = (paths.clone(), stop);
             self.reading.spawn(async move { (stop, read(&paths, written, leads).await) });
@@ -115,13 +115,13 @@ impl WalEnd {
     }
 
     /// Returns true while the end is being read.
-    pub fn is_open(&self) -> bool {
-        self.open
+    pub fn is_reading(&self) -> bool {
+        self.is_reading
     }
 
     /// Discards the result, because the WAL may have changed.
     pub fn forget(&mut self) {
-        (self.at, self.open) = (None, false);
+        (self.at, self.is_reading) = (None, false);
     }
 
     /// Returns the result of a read. Pends while there is none.
@@ -129,11 +129,11 @@ impl WalEnd {
         loop {
             match self.reading.join_next().await {
                 Some(Ok((stop, end))) if self.at == Some(stop) => {
-                    (self.end, self.open) = (end, false);
+                    (self.end, self.is_reading) = (end, false);
                     return end;
                 }
                 Some(Err(error)) if error.is_panic() => {
-                    self.open = false;
+                    self.is_reading = false;
                     return None;
                 }
                 // The result of an earlier stop.
@@ -148,7 +148,7 @@ async fn read(paths: &Paths, written: Lsn, leads: bool) -> Option<Lsn> {
     let control = controldata::read(paths).await.ok()?;
     if control.state == DbState::ShutDown && !leads {
         let end = waldump::end_of_checkpoint(paths, &control).await;
-        return end.inspect_err(|error| tracing::warn!("{NOT_KNOWN}: {}", chain(error))).ok();
+        return end.inspect_err(|error| tracing::warn!("{NOT_KNOWN}: {}", error_chain(error))).ok();
     }
     // If the server is already starting, it writes no new WAL before recovery ends.
     if !matches!(control.state, DbState::InProduction | DbState::InCrashRecovery) {
@@ -157,7 +157,7 @@ async fn read(paths: &Paths, written: Lsn, leads: bool) -> Option<Lsn> {
     let end = match waldump::end_of_wal(paths, &control, written).await {
         Ok(end) => end?,
         Err(error) => {
-            tracing::info!("{NOT_KNOWN}: {}", chain(&error));
+            tracing::info!("{NOT_KNOWN}: {}", error_chain(&error));
             return None;
         }
     };
@@ -175,7 +175,7 @@ mod tests {
         let paths = Paths::new("/nonexistent");
         let (first, second) = ((Moment(1), true), (Moment(2), true));
         let mut last = WalEnd::default();
-        for left in [ProcessState::Remnants, ProcessState::Postmaster] {
+        for left in [ProcessState::Leftovers, ProcessState::Postmaster] {
             assert_eq!(last.end(first, left, &paths, Lsn(0)), None);
             assert!(last.reading.is_empty());
         }
@@ -186,7 +186,7 @@ mod tests {
         // The server is being started again.
         assert_eq!(last.end(first, ProcessState::Postmaster, &paths, Lsn(0)), Some(Lsn(7)));
         // The restarted server ended too, and may have taken writes.
-        assert_eq!(last.end(second, ProcessState::Remnants, &paths, Lsn(0)), None);
+        assert_eq!(last.end(second, ProcessState::Leftovers, &paths, Lsn(0)), None);
         assert_eq!(last.end(second, ProcessState::Gone, &paths, Lsn(0)), None);
         assert_eq!(last.reading.len(), 1);
     }

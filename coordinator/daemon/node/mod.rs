@@ -170,7 +170,7 @@ impl Node {
         // If the store is slower than this, the first cycle treats it as unreachable.
         let mut told = self.store.watched.clone();
         let _ = tokio::time::timeout(FIRST_VIEW, told.wait_for(|seen| seen.view.is_some())).await;
-        systemd::tell(systemd::SystemdState::Ready);
+        systemd::notify(systemd::SystemdState::Ready);
         loop {
             if !(std::mem::take(&mut self.wakeup.idle) && self.quick_check()) {
                 self.cycle().await;
@@ -187,7 +187,7 @@ impl Node {
 
     /// A task of the daemon has ended, which is a bug. Stop a writable Postgres now, because the
     /// node may not step down in time.
-    async fn part_ended(&mut self, part: &str) {
+    async fn task_ended(&mut self, part: &str) {
         tracing::error!(
             "{part} has ended, which is a bug of matriarch: the daemon ends and must be restarted"
         );
@@ -206,16 +206,16 @@ impl Node {
     /// One cycle: observe, decide, execute, publish.
     async fn cycle(&mut self) {
         self.lease.flags.note_cycle();
-        self.ask_for_time();
-        self.take_settings();
+        self.extend_systemd_timeout();
+        self.load_cluster_settings();
         self.postgres.instance.refresh(&self.config.settings).await;
         if self.postgres.instance.is_new(&self.config.settings) {
             // An operator may have started the server.
-            Arc::make_mut(&mut self.config.settings).locate();
+            Arc::make_mut(&mut self.config.settings).read_address();
         }
-        self.look_at_takeover();
+        self.check_takeover();
         if self.config.unchecked && Moment::now() >= self.config.check_at {
-            self.fit().await;
+            self.check_parameters().await;
         }
         self.config.must_apply |= self.background.quarantine_worker.has_caught_up();
         if !self.config.unchecked
@@ -224,8 +224,8 @@ impl Node {
         {
             self.apply_settings().await;
         }
-        self.look_for_pending().await;
-        self.due_restart();
+        self.check_pending_restart().await;
+        self.begin_due_restart();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
         self.members.leader_contact.cut_off =
@@ -234,32 +234,32 @@ impl Node {
         self.jobs.outcome = None;
         let memory = std::mem::replace(&mut self.decisions.memory, decision.memory.clone());
         if self.decisions.saved_memory.read_again(&mut self.decisions.memory) {
-            self.members.peers.recall(self.decisions.saved_memory.members());
+            self.members.peers.add_saved_addresses(self.decisions.saved_memory.members());
         }
-        self.decisions.saved_memory.keep(&self.decisions.memory, self.members.peers.addresses());
+        self.decisions.saved_memory.save(&self.decisions.memory, self.members.peers.addresses());
         self.wakeup.at = decision.wake;
-        self.say(&decision, observation.now);
+        self.log_decision(&decision, observation.now);
         self.note_progress(&decision);
         self.watch_stream(&decision.because).await;
-        self.publisher.writes.judge(observation.store.view.is_some(), &decision);
+        self.publisher.writes.note_admission(observation.store.view.is_some(), &decision);
         let obstacles = coordinator::obstacles(&observation);
-        self.look_after_slots(&observation).await;
-        self.decisions.recorder.take(observation, memory, &decision);
+        self.check_slots(&observation).await;
+        self.decisions.recorder.record(observation, memory, &decision);
         self.execute(&decision.steps).await;
         self.decisions.last = Some(decision);
-        self.tell(&obstacles).await;
+        self.publish(&obstacles).await;
     }
 
     /// Returns after any event that can change the decision.
     async fn wait(&mut self) {
-        let wake = self.next_look();
+        let wake = self.next_cycle_time();
         tokio::select! {
             Ok(()) = self.store.watched.changed() => {}
             told = self.lease.state.changed() => if told.is_err() {
-                self.part_ended("the lease thread").await;
+                self.task_ended("the lease thread").await;
             },
             Some(_) = self.requests.waiting_clients.join_next() => {}
-            Some(_) = self.background.tasks.join_next() => self.part_ended("a part beside the loop").await,
+            Some(_) = self.background.tasks.join_next() => self.task_ended("a part beside the loop").await,
             why = self.store.connection.ended() => self.embedded_store_ended(&why).await,
             () = self.publisher.writes.written() => {}
             () = self.postgres.instance.exited() => {
@@ -268,13 +268,13 @@ impl Node {
                     tracing::error!("the postmaster has ended on its own");
                     // In a pause nothing starts it again, so clients must not wait.
                     if !self.config.settings.cluster.pause {
-                        self.publisher.pgbouncers.crashed();
+                        self.publisher.pgbouncers.note_crash();
                     }
                 }
-                self.postgres.instance.ended(expected);
+                self.postgres.instance.note_end(expected);
                 self.publish_server_end();
             }
-            end = self.postgres.wal_end.read() => self.postgres.instance.ended_at(end),
+            end = self.postgres.wal_end.read() => self.postgres.instance.note_wal_end(end),
             () = self.postgres.statistics.due() => {
                 let context = self.context();
                 self.postgres.statistics.begin(context);
@@ -284,23 +284,23 @@ impl Node {
                 self.postgres.backups.begin(context, &self.retries);
             },
             () = self.postgres.takeover.next() => {}
-            () = self.postgres.deletion_watch.deleted() => self.postgres.instance.rewritten(),
+            () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),
             quarantine_task = self.background.quarantine_worker.next() => {
                 let context = self.context();
                 self.background.quarantine_worker.begin(quarantine_task, context, &self.retries);
             }
-            (id, said) = self.requests.reinit_checks.next() => self.requests.set_consent(id, said),
-            done = self.jobs.next() => self.finish(done),
+            (id, said) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, said),
+            done = self.jobs.next() => self.finish_job(done),
             () = self.members.peers.next() => {}
             () = self.members.leader_contact.changed() => {}
             () = self.failsafe.next() => {}
             () = self.hooks.smoke_test.ended() => {}
             read = self.postgres.history_reader.next() => self.postgres.leader_history = read.or(self.postgres.leader_history.take()),
-            Some(asked) = self.requests.inbox.recv() => self.asked(asked).await,
+            Some(asked) = self.requests.inbox.recv() => self.handle_command(asked).await,
             signal = self.requests.signals.recv() => match signal {
                 // Errors are logged there.
                 Some(Signal::Reload) => drop(self.reload()),
-                Some(Signal::Stop) | None => self.end(RequestedAction::Stop),
+                Some(Signal::Stop) | None => self.begin_shutdown(RequestedAction::Stop),
             },
             () = self.wakeup.refresh.notified() => {}
             () = self.wakeup.timer.at(wake) => self.wakeup.idle = Moment::now() < self.wakeup.at,
@@ -309,7 +309,7 @@ impl Node {
 
     /// Applies the cluster settings from the store. If the document is invalid, the last valid one
     /// stays.
-    fn take_settings(&mut self) {
+    fn load_cluster_settings(&mut self) {
         let view = self.store.watched.borrow_and_update().view.clone();
         let Some(document) = view.as_ref().and_then(|view| view.config.as_ref()).map(|config| &config.value)
         else {
@@ -350,15 +350,15 @@ impl Node {
         }
     }
 
-    fn finish(&mut self, done: crate::jobs::FinishedJob) {
-        crate::node::execute::merge(self, &done);
+    fn finish_job(&mut self, done: crate::jobs::FinishedJob) {
+        crate::node::execute::apply_job_result(self, &done);
         // A new data directory exists: check the parameters against the server again.
         self.config.unchecked |=
             matches!(done.task, Task::Initdb | Task::Restore | Task::Clone { .. } | Task::Reclone { .. });
         let failure =
-            done.result.as_ref().err().map(|error| self.complain(&done.task, &format!("{error:#}")));
+            done.result.as_ref().err().map(|error| self.log_failure(&done.task, &format!("{error:#}")));
         let kept = match &done.result {
-            Ok(JobEffect::Kept(why)) => Some(why.clone()),
+            Ok(JobEffect::NotStopped(why)) => Some(why.clone()),
             _ => None,
         };
         self.note_job(&done.task, failure.as_deref());
@@ -367,7 +367,7 @@ impl Node {
             None if failure.is_none() => self.call_back_end(&done.task),
             None => {}
         }
-        self.restarted(&done);
+        self.answer_restart(&done);
         self.jobs.outcome = Some(JobOutcome { task: done.task, at: Moment::now(), failure, kept });
     }
 }

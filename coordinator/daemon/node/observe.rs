@@ -13,29 +13,29 @@ use crate::node::decisions::UNREADABLE;
 use crate::node::{Node, timeline_history};
 use crate::postgres::status_query::ServerStatus;
 use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Conninfo, off_loop, parameters, replication};
+use crate::postgres::{Conninfo, parameters, replication, run_blocking};
 
 /// How long a cycle waits for the removal of a marker file.
-const CLEAR: std::time::Duration = std::time::Duration::from_millis(500);
+const MARKER_REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 impl Node {
     /// Returns the current observation.
     pub(crate) async fn observe(&mut self) -> Observation {
-        self.want_guards();
+        self.configure_fencer();
         let seen = self.store.watched.borrow().clone();
         if let Some(view) = &seen.view {
             let memory = &self.decisions.memory;
-            self.members.peers.learn(view, |name| memory.awaits(name));
+            self.members.peers.update_addresses(view, |name| memory.knows_member(name));
         }
         let lease = self.lease.state.borrow().clone();
-        let data = self.data(lease.leading().is_some());
-        let mut postgres = self.postgres();
+        let data = self.observe_data_dir(lease.leading().is_some());
+        let mut postgres = self.observe_postgres();
         if let Some(running) = &mut postgres.running {
-            running.insufficient = self.is_insufficient().await;
+            running.settings_too_low = self.are_settings_too_low().await;
         }
         let timeline = match (&postgres.running, &data) {
             (Some(running), _) => running.timeline,
-            (None, DataDirState::Present(control)) => control.reached(),
+            (None, DataDirState::Present(control)) => control.wal_end_timeline(),
             _ => Timeline::default(),
         };
         let primary = postgres.running.as_ref().map(|running| running.standby.is_none());
@@ -45,7 +45,7 @@ impl Node {
         let reachable = seen.reachable && (!lease.silent || lease.leading().is_some());
         let (now, ttl) = (Moment::now(), self.config.settings.cluster.ttl);
         let known = seen.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
-        if let Some(called) = self.members.peers.called.as_mut().filter(|_| !reachable) {
+        if let Some(called) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
             called.extend_during_outage(known, now, ttl);
         }
         let failover_due = seen.view.as_ref().and_then(|view| {
@@ -63,43 +63,46 @@ impl Node {
                 view: seen.view,
                 reachable,
                 silent: lease.silent,
-                seen: seen.reached,
+                last_answer_at: seen.reached,
                 released: lease.released,
                 failover_due,
                 restored: None,
             }, // Must be read after the lease, see `Failsafe::facts`.
-            failsafe: self.failsafe.facts(),
+            failsafe: self.failsafe.observation(),
             sync: self.store.sync_writes,
             lease: lease.held,
             postgres,
             storage: Storage {
                 data,
-                disk: DiskState { deleted: self.vanished(), full: self.postgres.instance.disk().is_full() },
+                disk: DiskState {
+                    deleted: self.deleted_files(),
+                    full: self.postgres.instance.disk().is_full(),
+                },
                 timelines: Timelines {
                     leader: self.postgres.leader_history.clone(),
                     own: timeline_history::switches(&self.config.settings.paths, timeline),
                 },
             },
             takeover: self.postgres.takeover.state(),
-            jobs: JobsState { running: self.job(), ended: self.jobs.outcome.clone() },
+            jobs: JobsState { running: self.running_job(), ended: self.jobs.outcome.clone() },
             peers: self.members.peers.answers(),
             leader_host,
             requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),
-                detach: self.members.peers.called.clone(),
+                detach: self.members.peers.detach_request.clone(),
             },
         }
     }
 
-    fn is_named(&self) -> bool {
+    fn is_in_leader_key(&self) -> bool {
         let seen = self.store.watched.borrow();
         let leader = seen.view.as_ref().and_then(|view| view.leader.as_ref());
         leader.is_some_and(|leader| leader.name == self.config.settings.node.name)
     }
 
     /// The running job. The timeout of a promotion restarts whenever more WAL was replayed.
-    fn job(&self) -> Option<Job> {
+    fn running_job(&self) -> Option<Job> {
         let mut job = self.jobs.running()?;
         if matches!(job.task, Task::Promote { .. }) {
             job.since = job.since.max(self.postgres.instance.replayed());
@@ -108,25 +111,25 @@ impl Node {
     }
 
     /// The data directory, with the end of WAL of a stopped primary.
-    fn data(&mut self, leads: bool) -> DataDirState {
-        let unfinished = self.unfinished();
+    fn observe_data_dir(&mut self, leads: bool) -> DataDirState {
+        let unfinished = self.unfinished_work();
         let data = self.postgres.instance.data(&self.config.settings, unfinished);
         let DataDirState::Present(mut control) = data else { return data };
         let (process, paths) = (self.postgres.instance.process(), &self.config.settings.paths);
         if leads {
-            let written = self.postgres.instance.written();
-            let stop = self.postgres.instance.down().map(|down| (down, true));
+            let written = self.postgres.instance.last_position();
+            let stop = self.postgres.instance.down_since().map(|down| (down, true));
             control.end = stop.and_then(|stop| self.postgres.wal_end.end(stop, process, paths, written));
         } else if process == ProcessState::Gone
             && !control.standby_signal
             && matches!(control.state, ControlState::ShutDown | ControlState::InProduction)
         {
-            let stop = (self.postgres.instance.down().unwrap_or_default(), false);
+            let stop = (self.postgres.instance.down_since().unwrap_or_default(), false);
             control.end = self.postgres.wal_end.end(stop, process, paths, Lsn(0));
             // If the leader key still names this node, it takes the key back first or lets it
             // expire.
-            if self.postgres.wal_end.is_open() && !self.is_named() {
-                return DataDirState::Unseen;
+            if self.postgres.wal_end.is_reading() && !self.is_in_leader_key() {
+                return DataDirState::NotRead;
             }
         }
         DataDirState::Present(control)
@@ -134,9 +137,9 @@ impl Node {
 
     /// Returns true if replay is paused because the primary has larger settings. An operator can
     /// also pause replay, so compare the settings with `pg_control`.
-    async fn is_insufficient(&self) -> bool {
-        let paused = self.postgres.instance.look().is_some_and(|(_, look)| {
-            look.standby.replay_paused && VersionFeature::ReplayPauses.of(look.version)
+    async fn are_settings_too_low(&self) -> bool {
+        let paused = self.postgres.instance.last_status().is_some_and(|(_, server_status)| {
+            server_status.standby.replay_paused && VersionFeature::ReplayPauses.of(server_status.version)
         });
         let Some(session) = self.postgres.instance.session().filter(|_| paused) else { return false };
         let limits = self.limits().await;
@@ -150,22 +153,22 @@ impl Node {
     }
 
     /// Sends the current settings of the watchdog and the lease firewall to the fencer.
-    fn want_guards(&self) {
+    fn configure_fencer(&self) {
         let (section, cluster) = (&self.config.settings.node.watchdog, &self.config.settings.cluster);
         let clock = self.store.connection.clock();
-        let fence = &self.lease.flags.fence;
-        fence.watch(watchdog::wanted(section, cluster.ttl, cluster.loop_wait, clock));
-        fence.complain();
+        let fence = &self.lease.flags.fencer;
+        fence.set_watchdog(watchdog::wanted(section, cluster.ttl, cluster.loop_wait, clock));
+        fence.log_missing_watchdog();
         fence.set_firewall(firewall::wanted(&self.config.settings));
     }
 
     /// The properties of this node. Without a fencer it must not become leader.
     pub(crate) fn myself(&self) -> coordinator::ThisNode {
         let mut myself = self.config.settings.myself();
-        myself.withheld.extend(self.lease.state.borrow().unguarded.clone());
-        myself.withheld.extend(self.lease.flags.fence.unwatched());
-        myself.withheld.extend(self.lease.flags.fence.without_firewall());
-        myself.withheld.extend(self.without_memory());
+        myself.leader_obstacles.extend(self.lease.state.borrow().no_fencer.clone());
+        myself.leader_obstacles.extend(self.lease.flags.fencer.without_watchdog());
+        myself.leader_obstacles.extend(self.lease.flags.fencer.without_firewall());
+        myself.leader_obstacles.extend(self.without_memory());
         myself
     }
 
@@ -177,7 +180,7 @@ impl Node {
         let guarded = cluster.synchronous.mode != SynchronousMode::Off || cluster.failsafe_mode;
         let instance = &self.postgres.instance;
         let follows = instance.process() == ProcessState::Gone
-            || instance.look().is_some_and(|(_, look)| look.in_recovery);
+            || instance.last_status().is_some_and(|(_, server_status)| server_status.in_recovery);
         // A replica of a standby cluster compares its history with no primary.
         (guarded && follows && cluster.standby_cluster.is_none()).then(|| format!("{why}: {UNREADABLE}"))
     }
@@ -192,30 +195,36 @@ impl Node {
 
     /// The interrupted work in the data directory, read from marker files. A bootstrap that this
     /// process runs is not interrupted. A finished rewind only sets a minimum position.
-    fn unfinished(&mut self) -> Option<Unfinished> {
-        let found = self.postgres.instance.disk().found()?;
+    fn unfinished_work(&mut self) -> Option<Unfinished> {
+        let found = self.postgres.instance.disk().last_result()?;
         let begun = found.bootstrap.as_ref().is_some_and(|mark| !mark.done);
         if let Some(mark) = &found.rewind {
             if !mark.done {
                 return Some(Unfinished::Rewind);
             }
-            self.postgres.minimum_position = mark.floor.map(Lsn);
+            self.postgres.minimum_position = mark.minimum_lsn.map(Lsn);
         }
-        (begun && !self.decisions.memory.creates(self.jobs.outcome.as_ref())).then_some(Unfinished::Bootstrap)
+        (begun && !self.decisions.memory.is_bootstrapping(self.jobs.outcome.as_ref()))
+            .then_some(Unfinished::Bootstrap)
     }
 
     /// The files that were deleted under a running primary. `None` if the operator has restored
     /// them and Postgres does not run.
-    fn vanished(&self) -> Option<String> {
-        let found = self.postgres.instance.disk().found()?;
+    fn deleted_files(&self) -> Option<String> {
+        let found = self.postgres.instance.disk().last_result()?;
         let whole = found.version && found.head.is_some();
         let back = whole && self.postgres.instance.process() == ProcessState::Gone;
         found.vanished.as_ref().filter(|_| !back).map(|mark| mark.what.clone())
     }
 
-    fn postgres(&mut self) -> coordinator::Postgres {
+    fn observe_postgres(&mut self) -> coordinator::Postgres {
         let commit = self.config.settings.postgres.parameters.get("synchronous_commit").map(String::as_str);
-        let running = self.postgres.instance.look().cloned().map(|(at, look)| running(at, &look, commit));
+        let running = self
+            .postgres
+            .instance
+            .last_status()
+            .cloned()
+            .map(|(at, server_status)| running(at, &server_status, commit));
         let process = self.postgres.instance.process();
         let primary = running.as_ref().is_some_and(|running| running.standby.is_none());
         let upstream = (process == ProcessState::Postmaster && !primary).then(|| self.upstream()).flatten();
@@ -226,9 +235,9 @@ impl Node {
             silent_since: self.postgres.instance.silent_since(),
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
-            lingers: self.postgres.instance.lingers(),
-            crashed: self.postgres.instance.crashed(),
-            down: self.postgres.instance.down(),
+            lingers: self.postgres.instance.waits_for_standbys(),
+            crashed: self.postgres.instance.crashed_at(),
+            down: self.postgres.instance.down_since(),
             // `observe` sets it, because `note_role` may still clear it.
             catch_up_to: None,
         }
@@ -245,7 +254,7 @@ impl Node {
     pub(crate) fn known_upstream(&mut self) -> Option<Option<Upstream>> {
         let (paths, view) = (self.config.settings.paths.clone(), self.store.watched.borrow().view.clone());
         let remote = self.config.settings.cluster.standby_cluster.clone();
-        self.postgres.instance.following(move || {
+        self.postgres.instance.upstream(move || {
             let set = replication::settings(&paths).ok()?;
             let archive = || set.get("restore_command").filter(|command| !command.is_empty());
             let Some(conninfo) = set.get("primary_conninfo").filter(|text| !text.is_empty()) else {
@@ -274,52 +283,56 @@ impl Node {
         // We cannot log in, so the role is unknown. Without `standby.signal` the server is a
         // primary.
         let unseen = postgres.locked_out.is_some()
-            && self.postgres.instance.disk().found().is_some_and(|found| !found.standby_signal);
+            && self.postgres.instance.disk().last_result().is_some_and(|found| !found.standby_signal);
         let primary = postgres.running.as_ref().map_or(unseen, |running| running.standby.is_none());
         match &postgres.running {
             // The server is not managed by matriarch yet, so no deadline applies.
             _ if self.postgres.takeover.is_pending() => {}
             _ if primary => {
                 if let Some(postmaster) = self.postgres.instance.postmaster() {
-                    self.lease.flags.cover(&postmaster);
+                    self.lease.flags.set_postmaster(&postmaster);
                 }
                 self.lease.flags.arm(&self.config.settings.paths);
             }
-            Some(_) if self.jobs.running().is_none() && !self.lease.flags.fence.is_inherited() => {
+            Some(_) if self.jobs.running().is_none() && !self.lease.flags.fencer.is_inherited() => {
                 self.lease.flags.disarm();
             }
             _ => {}
         }
-        if let (Some(floor), Some(running)) = (self.postgres.minimum_position, &postgres.running)
-            && (running.position >= floor || leading)
+        if let (Some(minimum_lsn), Some(running)) = (self.postgres.minimum_position, &postgres.running)
+            && (running.position >= minimum_lsn || leading)
         {
             self.postgres.minimum_position = None;
-            self.postgres.instance.rewritten();
+            self.postgres.instance.invalidate();
             let paths = self.config.settings.paths.clone();
-            let cleared = off_loop(move || UnfinishedWork::Rewind.clear(&paths));
+            let cleared = run_blocking(move || UnfinishedWork::Rewind.clear(&paths));
             // If the disk hangs, the removal continues in the background.
-            if let Ok(Err(error)) = tokio::time::timeout(CLEAR, cleared).await {
+            if let Ok(Err(error)) = tokio::time::timeout(MARKER_REMOVAL_TIMEOUT, cleared).await {
                 tracing::warn!("the mark of the rewind stays: {error}");
             }
         }
     }
 }
 
-fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPostgres {
-    let standby = look.in_recovery.then(|| Standby {
-        received: Some(look.standby.received).filter(|at| *at > Lsn(0)),
-        replayed: look.standby.replayed,
-        streaming: look.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming"),
-        paused: look.standby.replay_paused,
+fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> RunningPostgres {
+    let standby = server_status.in_recovery.then(|| Standby {
+        received: Some(server_status.standby.received).filter(|at| *at > Lsn(0)),
+        replayed: server_status.standby.replayed,
+        streaming: server_status
+            .standby
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.status == "streaming"),
+        paused: server_status.standby.replay_paused,
     });
     RunningPostgres {
         at,
-        system_id: look.system_id,
-        version: look.version,
-        timeline: look.timeline,
+        system_id: server_status.system_id,
+        version: server_status.version,
+        timeline: server_status.timeline,
         standby,
-        position: look.position(),
-        slots: look
+        position: server_status.position(),
+        slots: server_status
             .slots
             .iter()
             // Temporary slots belong to a session.
@@ -338,12 +351,16 @@ fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPost
                 synced: slot.synced,
             })
             .collect(),
-        syncs_slots: look.standby.syncs_slots,
-        senders: look.senders.iter().filter_map(|sender| sender_of(sender, look, commit)).collect(),
-        standby_names: look.standby_names.clone(),
-        quiet: look.quiet,
-        closed: look.closed,
-        insufficient: false,
+        syncs_slots: server_status.standby.syncs_slots,
+        senders: server_status
+            .senders
+            .iter()
+            .filter_map(|sender| sender_of(sender, server_status, commit))
+            .collect(),
+        standby_names: server_status.standby_names.clone(),
+        quiet: server_status.quiet,
+        closed: server_status.closed,
+        settings_too_low: false,
     }
 }
 
@@ -351,11 +368,11 @@ fn running(at: Moment, look: &ServerStatus, commit: Option<&str>) -> RunningPost
 /// started to stream.
 fn sender_of(
     sender: &crate::postgres::status_query::WalSenderRow,
-    look: &ServerStatus,
+    server_status: &ServerStatus,
     commit: Option<&str>,
 ) -> Option<WalSender> {
     let state = sender.state.as_deref().filter(|state| matches!(*state, "streaming" | "catchup"))?;
-    let slot = look.slots.iter().find(|slot| slot.active_pid == Some(sender.pid));
+    let slot = server_status.slots.iter().find(|slot| slot.active_pid == Some(sender.pid));
     let awaited = match commit {
         Some("remote_apply") => sender.replay,
         Some("remote_write") => sender.write,

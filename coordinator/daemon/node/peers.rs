@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 /// Timeout for one answer. It is long enough for a busy member, because only that one may have
 /// every commit. Later answers of other members still count (`coordinator/core/peers.rs`).
-const PATIENCE: Duration = Duration::from_millis(900);
+const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Open questions and received answers.
 pub struct Peers {
@@ -23,10 +23,10 @@ pub struct Peers {
     answers: Arc<BTreeMap<NodeName, Peer>>,
     /// REST addresses of the members. A store restored from an old backup may not have them.
     addresses: BTreeMap<NodeName, String>,
-    learnt: Option<Revision>,
+    known_revision: Option<Revision>,
     /// The last request to stop replicating from an old leader.
-    pub called: Option<DetachRequest>,
-    open: JoinSet<(NodeName, Moment, Option<PeerAnswer>)>,
+    pub detach_request: Option<DetachRequest>,
+    questions: JoinSet<(NodeName, Moment, Option<PeerAnswer>)>,
 }
 
 impl Peers {
@@ -37,9 +37,9 @@ impl Peers {
             scope: scope.to_owned(),
             answers: Arc::default(),
             addresses,
-            learnt: None,
-            called: None,
-            open: JoinSet::new(),
+            known_revision: None,
+            detach_request: None,
+            questions: JoinSet::new(),
         }
     }
 
@@ -63,13 +63,13 @@ impl Peers {
             self.note(name.clone(), Peer { asked, answer: PeerReply::Waiting });
             let (client, name, scope) = (self.client.clone(), name.clone(), self.scope.clone());
             let detach_request = detach_request.cloned();
-            self.open.spawn(async move {
+            self.questions.spawn(async move {
                 if let Some(detach_request) = detach_request {
                     // The status shows if the standby has obeyed.
-                    let _ = client.ask("POST", &detach_url(&url), Some(&detach_request), PATIENCE).await;
+                    let _ = client.ask("POST", &detach_url(&url), Some(&detach_request), TIMEOUT).await;
                 }
                 // Patroni ignores the query. Matriarch checks its Postgres before it answers.
-                let answer = client.ask("GET", &format!("{url}?fresh"), None, PATIENCE).await.ok();
+                let answer = client.ask("GET", &format!("{url}?fresh"), None, TIMEOUT).await.ok();
                 let document: Option<Value> =
                     answer.and_then(|answer| serde_json::from_slice(&answer.body).ok());
                 let document = document.filter(|document| is_answer_of(document, &scope, &name));
@@ -84,7 +84,7 @@ impl Peers {
     }
 
     /// Adds the addresses that an earlier run saved, unless the store has listed newer ones.
-    pub fn recall(&mut self, addresses: BTreeMap<NodeName, String>) {
+    pub fn add_saved_addresses(&mut self, addresses: BTreeMap<NodeName, String>) {
         for (name, url) in addresses {
             self.addresses.entry(name).or_insert(url);
         }
@@ -92,7 +92,7 @@ impl Peers {
 
     /// Processes the next answer. Pends while no question is open.
     pub async fn next(&mut self) {
-        match self.open.join_next().await {
+        match self.questions.join_next().await {
             Some(Ok((name, asked, answer))) => {
                 let answer = match answer {
                     Some(answer) => PeerReply::Answered(Moment::now(), answer),
@@ -111,8 +111,8 @@ impl Peers {
 
     /// Stores the addresses of the members in this view. Removes members that are neither listed
     /// nor expected.
-    pub fn learn(&mut self, view: &ClusterView, expected: impl Fn(&NodeName) -> bool) {
-        if self.learnt.replace(view.revision) == Some(view.revision) {
+    pub fn update_addresses(&mut self, view: &ClusterView, expected: impl Fn(&NodeName) -> bool) {
+        if self.known_revision.replace(view.revision) == Some(view.revision) {
             return;
         }
         let told = |name: &NodeName| view.members.contains_key(name) || expected(name);
@@ -165,11 +165,11 @@ mod tests {
         let mut peers =
             Peers::new(RestClient::new(&ClientSettings::default()).unwrap(), "demo", BTreeMap::new());
         let [one, two] = ["n1", "n2"].map(|name| NodeName::new(name).unwrap());
-        peers.learn(&listing(1, &[(&one, "http://a"), (&two, "http://b")]), |_| false);
-        peers.learn(&listing(2, &[(&one, "http://c")]), |_| true);
+        peers.update_addresses(&listing(1, &[(&one, "http://a"), (&two, "http://b")]), |_| false);
+        peers.update_addresses(&listing(2, &[(&one, "http://c")]), |_| true);
         assert_eq!(peers.addresses.get(&one).map(String::as_str), Some("http://c"));
         assert_eq!(peers.addresses.get(&two).map(String::as_str), Some("http://b"));
-        peers.learn(&listing(3, &[(&one, "http://c")]), |name| *name == one);
+        peers.update_addresses(&listing(3, &[(&one, "http://c")]), |name| *name == one);
         assert_eq!(peers.addresses.get(&two), None, "neither listed nor expected");
     }
 

@@ -32,8 +32,8 @@ pub struct SlotSyncAttempts {
 
 impl Node {
     /// Checks the slots of the running server after each decision.
-    pub(crate) async fn look_after_slots(&mut self, seen: &Observation) {
-        self.tell_of_slots(slots::problems(seen, &self.decisions.memory));
+    pub(crate) async fn check_slots(&mut self, seen: &Observation) {
+        self.report_slot_problems(slots::problems(seen, &self.decisions.memory));
         let listed = self.config.settings.postgres.parameters.get(STANDBY_SLOTS);
         // While the store lists no members, the last list stays. Postgres waits forever for a slot that
         // only another member has.
@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// Logs a slot problem once. `list`, `why` and the metrics show it until it is solved.
-    fn tell_of_slots(&mut self, problems: Vec<SlotProblem>) {
+    fn report_slot_problems(&mut self, problems: Vec<SlotProblem>) {
         let serve =
             |problem: &SlotProblem| format!("serve the reader of the replication slot {}", problem.slot);
         for gone in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
@@ -92,10 +92,10 @@ impl Node {
 }
 
 /// Timeout for the connection.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one change. An interrupted change has no effect, because Postgres decodes all WAL in
 /// one call.
-const DECODING: Duration = Duration::from_secs(24 * 3600);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The changes in progress, executed one after the other.
 #[derive(Debug, Default)]
@@ -116,22 +116,22 @@ impl LogicalSlots {
         let (settings, retries, tries) = (Arc::clone(settings), retries.clone(), self.tries.clone());
         self.running.spawn(async move {
             for change in &changes {
-                let done = one(&settings, change).await;
+                let done = apply_change(&settings, change).await;
                 tries.note(change, &done, &retries, Moment::now());
             }
         });
     }
 }
 
-async fn one(settings: &Settings, change: &SlotChange) -> Result<(), QueryError> {
+async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), QueryError> {
     let (SlotChange::CreateLogical { database, .. } | SlotChange::AdvanceLogical { database, .. }) = change
     else {
         return Ok(());
     };
     let target = crate::postgres::ConnectTarget { database: database.clone(), ..settings.local() };
-    let terms = SessionTimeouts { deadline: DECODING, statement_timeout: Duration::ZERO };
-    let session = tokio::time::timeout(PATIENCE, PostgresSession::open(&target, terms));
-    let session = session.await.map_err(|_| QueryError::TimedOut(PATIENCE))??;
+    let terms = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
+    let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, terms));
+    let session = session.await.map_err(|_| QueryError::TimedOut(TIMEOUT))??;
     match change {
         SlotChange::CreateLogical { name, plugin, .. } => {
             create_logical(&session, name, plugin).await?;
@@ -144,7 +144,7 @@ async fn one(settings: &Settings, change: &SlotChange) -> Result<(), QueryError>
 }
 
 /// The longest pause between two tries.
-const LONGEST: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// What the operator can do.
 const WAY_OUT: &str = "correct the cause on this server (the plugin, the database or max_replication_slots), or the settings (slots); it is tried again automatically";
 
@@ -163,7 +163,7 @@ impl SlotRetries {
     /// Returns true if this change may be tried now.
     pub fn may_try(&self, change: &SlotChange, now: Moment) -> bool {
         let list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        list.get(&work(change)).is_none_or(|failing| now >= failing.again)
+        list.get(&retry_name(change)).is_none_or(|failing| now >= failing.again)
     }
 
     /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
@@ -174,7 +174,7 @@ impl SlotRetries {
         retries: &Retries,
         now: Moment,
     ) {
-        let (what, mut list) = (work(change), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (what, mut list) = (retry_name(change), self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let Err(error) = done else {
             if list.remove(&what).is_some() {
                 retries.succeeded(&what);
@@ -188,13 +188,13 @@ impl SlotRetries {
             tracing::warn!("this node has not managed to {what}, and tries again: {cause}");
         }
         let tries = before.map_or(0, |before| before.tries).saturating_add(1);
-        let pause = Duration::from_secs(1 << tries.min(6)).min(LONGEST);
+        let pause = Duration::from_secs(1 << tries.min(6)).min(MAX_RETRY_DELAY);
         list.insert(what, FailingSlotChange { tries, again: now + pause, cause });
     }
 }
 
 /// Completes "has tried to …".
-fn work(change: &SlotChange) -> String {
+fn retry_name(change: &SlotChange) -> String {
     match change {
         SlotChange::Create(name) | SlotChange::CreateLogical { name, .. } => {
             format!("create the replication slot {name}")
@@ -224,11 +224,11 @@ mod tests {
         }
         assert_eq!(tried, 14, "after 0, 2, 6, 14, 30 and 62 s, then each minute");
         assert!(tries.may_try(&SlotChange::Create("other".to_owned()), now), "other slots do not wait");
-        let told = retries.told(Moment::now() + Duration::from_secs(61));
+        let told = retries.reported(Moment::now() + Duration::from_secs(61));
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].what, "create the replication slot cdc");
         tries.note(&create, &Ok::<_, &str>(()), &retries, now);
         assert!(tries.may_try(&create, now));
-        assert!(retries.told(Moment::now() + Duration::from_secs(61)).is_empty());
+        assert!(retries.reported(Moment::now() + Duration::from_secs(61)).is_empty());
     }
 }

@@ -24,20 +24,20 @@ use crate::os::systemd;
 use crate::os::systemd::{Signal, SystemdState};
 use crate::postgres::conninfo::write_pgpass;
 use crate::postgres::parameters::PendingParameter;
-use crate::postgres::{conf, controldata, off_loop, parameters, start_stop};
+use crate::postgres::{conf, controldata, parameters, run_blocking, start_stop};
 use crate::settings::{Settings, role_of_standby};
 
 /// The shortest lease under which a leader leaves Postgres to the next daemon.
 const HANDOVER_TTL: Duration = Duration::from_secs(10);
 /// Time limit for moving the leader key to that lease.
-const LENGTHEN: Duration = Duration::from_secs(1);
+const LENGTHEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the configuration files are compared with the running server.
-const PENDING: Duration = Duration::from_secs(60);
+const PENDING_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long Postgres usually needs to reload. If it is busy, the next checks follow at longer
 /// intervals.
-const SETTLE: Duration = Duration::from_millis(500);
+const RELOAD_TIME: Duration = Duration::from_millis(500);
 /// Delay before the parameters are checked against the server again.
-const REFIT: Duration = Duration::from_secs(2);
+const PARAMETER_CHECK_DELAY: Duration = Duration::from_secs(2);
 /// Names of this work in the list of retries.
 const FIT: &str = "check the parameters with the installed Postgres";
 const CONFIGURE: &str = "write the configuration files of Postgres";
@@ -45,21 +45,21 @@ const PENDING_RESTARTS: &str = "look which parameters wait for a restart";
 
 impl Node {
     /// Handles a command: answers it, or stores it for the next decision.
-    pub(crate) async fn asked(&mut self, asked: PendingCommand) {
+    pub(crate) async fn handle_command(&mut self, asked: PendingCommand) {
         let PendingCommand { command, answer } = asked;
         let reply = match command {
             RestCommand::Restart(request) => match self.restart(request) {
-                Ok(wish) => return self.requests.add(wish, answer),
+                Ok(action) => return self.requests.add(action, answer),
                 Err(reply) => reply,
             },
             RestCommand::Reinitialize { force, from_leader, entry } => {
-                let wish = RequestedAction::Reinitialize {
+                let action = RequestedAction::Reinitialize {
                     force,
                     from_leader,
                     entry,
                     consent: ReinitCheck::Unasked,
                 };
-                return self.requests.add(wish, answer);
+                return self.requests.add(action, answer);
             }
             RestCommand::CancelRestart => match self.requests.scheduled_restart.take() {
                 Some(_) => CommandReply::text(200, "scheduled restart deleted"),
@@ -70,14 +70,16 @@ impl Node {
                 Err(why) => CommandReply::text(500, why),
             },
             RestCommand::DetachRequest { leader, epoch } => {
-                let turned = self.members.peers.called.as_ref().filter(|before| before.epoch == epoch);
+                let turned =
+                    self.members.peers.detach_request.as_ref().filter(|before| before.epoch == epoch);
                 let turned = turned.and_then(|before| before.turned);
-                self.members.peers.called = Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
+                self.members.peers.detach_request =
+                    Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
                 CommandReply::text(200, "heard")
             }
             RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {
-                match self.replacement(&work) {
-                    Ok((wish, replacement)) => return self.requests.replace(wish, answer, replacement),
+                match self.request_replacement(&work) {
+                    Ok((action, replacement)) => return self.requests.replace(action, answer, replacement),
                     Err(why) => CommandReply::text(409, why),
                 }
             }
@@ -90,7 +92,7 @@ impl Node {
             }
             RestCommand::LeaveRunning => {
                 self.lengthen_lease().await;
-                self.end(RequestedAction::LeaveRunning);
+                self.begin_shutdown(RequestedAction::LeaveRunning);
                 CommandReply::text(202, "the daemon ends, Postgres goes on")
             }
             other => CommandReply::text(501, format!("{other:?} is not for the node's loop")),
@@ -101,7 +103,7 @@ impl Node {
 
     /// Prepares a restore of the cluster to another time. It is a restart in which the data directory
     /// is replaced.
-    fn replacement(&mut self, work: &str) -> Result<(RequestedAction, Replacement), String> {
+    fn request_replacement(&mut self, work: &str) -> Result<(RequestedAction, Replacement), String> {
         if self.lease.state.borrow().leading().is_none() {
             return Err("only the leader can do this: ask it".to_owned());
         }
@@ -109,19 +111,19 @@ impl Node {
             return Err("the cluster is paused: run matriarchctl resume first".to_owned());
         }
         let replacement = match work {
-            "accept" => Replacement::Copy(self.postgres.backups.hand_over()?),
+            "accept" => Replacement::Copy(self.postgres.backups.release_copy()?),
             _ => Replacement::Former,
         };
         self.postgres.backups.interrupt();
         let timeout = None;
-        let wish = RequestedAction::Restart {
+        let action = RequestedAction::Restart {
             role: None,
             below_version: None,
             if_pending: false,
             pending: false,
             timeout,
         };
-        Ok((wish, replacement))
+        Ok((action, replacement))
     }
 
     fn backup(&mut self, work: &str, restore: RestoreRequest) -> CommandReply {
@@ -136,7 +138,8 @@ impl Node {
             return CommandReply::text(409, "only the leader makes backups: ask it");
         }
         let begun = if work == "restore" {
-            let timeline = self.postgres.instance.look().map(|(_, look)| look.timeline);
+            let timeline =
+                self.postgres.instance.last_status().map(|(_, server_status)| server_status.timeline);
             let context = self.context();
             self.postgres.backups.restore_copy((&context, timeline), backup, restore)
         } else if let Some(work) = BackupWork::read(work) {
@@ -163,35 +166,40 @@ impl Node {
             // The lease thread answers in order, so this waits for the change.
             self.lease.prove().await
         };
-        let _ = tokio::time::timeout(LENGTHEN, moved).await;
+        let _ = tokio::time::timeout(LENGTHEN_TIMEOUT, moved).await;
         let until = self.lease.state.borrow().held.map(|held| held.hard).unwrap_or_default();
-        tracing::info!("the next daemon must take over within {}", dcs::spoken(&Moment::now().until(until)));
+        tracing::info!(
+            "the next daemon must take over within {}",
+            dcs::format_duration(&Moment::now().until(until))
+        );
     }
 
     /// Prepares the end of the daemon. Its member of the embedded store gives up Raft leadership
     /// first.
-    pub(crate) fn end(&mut self, wish: RequestedAction) {
+    pub(crate) fn begin_shutdown(&mut self, action: RequestedAction) {
         self.store.connection.transfer_leadership();
-        if wish != RequestedAction::LeaveRunning {
+        if action != RequestedAction::LeaveRunning {
             // Another program may need the port now, such as Patroni.
-            self.lease.flags.fence.keep_rest_port(None);
+            self.lease.flags.fencer.keep_rest_port(None);
         }
-        self.requests.shutdown = Some(wish);
-        self.ask_for_time();
+        self.requests.shutdown = Some(action);
+        self.extend_systemd_timeout();
     }
 
     /// Asks systemd for more time while Postgres stops. If Postgres does not stop at all, systemd
     /// should kill the daemon: the lease expires.
-    pub(crate) fn ask_for_time(&mut self) {
+    pub(crate) fn extend_systemd_timeout(&mut self) {
         let now = Moment::now();
-        let failed = self.decisions.memory.failed(|task| matches!(task, Task::Stop(_) | Task::KillRemnants));
-        let in_vain = failed.is_some_and(|last_failure| now < last_failure.again + systemd::STILL);
+        let failed =
+            self.decisions.memory.last_failure(|task| matches!(task, Task::Stop(_) | Task::KillRemnants));
+        let in_vain =
+            failed.is_some_and(|last_failure| now < last_failure.again + systemd::EXTENSION_INTERVAL);
         if self.requests.shutdown.is_some()
             && !in_vain
-            && now.since(self.requests.told_systemd_at) >= systemd::STILL
+            && now.since(self.requests.told_systemd_at) >= systemd::EXTENSION_INTERVAL
         {
             self.requests.told_systemd_at = now;
-            systemd::tell(SystemdState::Stopping);
+            systemd::notify(SystemdState::Stopping);
         }
     }
 
@@ -201,9 +209,9 @@ impl Node {
     ///
     /// If the file has errors, the running configuration stays.
     pub(crate) fn reload(&mut self) -> Result<(), String> {
-        systemd::tell(SystemdState::Reloading);
+        systemd::notify(SystemdState::Reloading);
         let done = self.read_again();
-        systemd::tell(SystemdState::Ready);
+        systemd::notify(SystemdState::Ready);
         done
     }
 
@@ -222,7 +230,7 @@ impl Node {
         }
         match self.config.source.reloaded(&node) {
             Ok(None) => {}
-            Ok(port) => self.lease.flags.fence.keep_rest_port(port),
+            Ok(port) => self.lease.flags.fencer.keep_rest_port(port),
             Err(error) => {
                 tracing::error!("the REST interface keeps its old settings: {error}");
                 node.restapi = self.config.settings.node.restapi.clone();
@@ -242,14 +250,14 @@ impl Node {
     /// Replaces the settings. The files, the server and the lease are updated in the next cycle.
     pub(crate) fn replace_settings(&mut self, mut settings: Settings) {
         if self.postgres.instance.postmaster().is_some() {
-            settings.keep_place(&self.config.settings);
+            settings.keep_address(&self.config.settings);
         }
         // The next cycle checks if the operator has changed the list.
         settings.standby_slots.clone_from(&self.config.settings.standby_slots);
         for warning in &settings.postgres.warnings {
             tracing::warn!("{warning:#}");
         }
-        self.store.dcs.set_patience(settings.cluster.retry_timeout);
+        self.store.dcs.set_timeout(settings.cluster.retry_timeout);
         self.config.settings = Arc::new(settings);
         self.config.must_apply = true;
         self.config.unchecked = true;
@@ -268,8 +276,8 @@ impl Node {
         }
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
         // Write the files even without a login: the correction may be what lets us log in.
-        let standby = match self.postgres.instance.look() {
-            Some((_, look)) => look.in_recovery,
+        let standby = match self.postgres.instance.last_status() {
+            Some((_, server_status)) => server_status.in_recovery,
             None => self.config.settings.paths.standby_signal().exists(),
         };
         let written = if standby {
@@ -278,7 +286,7 @@ impl Node {
                 // New connections use a new password.
                 let (file, logins) =
                     (self.config.settings.paths.pgpass.clone(), self.config.settings.logins(upstream));
-                let written = off_loop(move || write_pgpass(&file, &logins.iter().collect::<Vec<_>>()));
+                let written = run_blocking(move || write_pgpass(&file, &logins.iter().collect::<Vec<_>>()));
                 if let Err(error) = written.await {
                     tracing::error!("the password file was not written: {error}");
                 }
@@ -287,9 +295,9 @@ impl Node {
             let mut conf = standby_conf(&self.config.settings, following.as_ref(), &limits).await;
             // The store may not list the upstream server yet. New settings must not stop its WAL.
             conf.keeps_upstream = following.is_none();
-            conf::put(&self.config.settings.paths, &conf).await
+            conf::write_async(&self.config.settings.paths, &conf).await
         } else {
-            conf::put(&self.config.settings.paths, &self.config.settings.primary_conf()).await
+            conf::write_async(&self.config.settings.paths, &self.config.settings.primary_conf()).await
         };
         // The operator may have used ALTER SYSTEM, so reload even if our files did not change
         // (P151).
@@ -298,10 +306,10 @@ impl Node {
             self.retries.succeeded(CONFIGURE);
         }
         match written {
-            Ok(written) if written.any() || rereads => {
+            Ok(written) if written.needs_reload() || rereads => {
                 // Postgres shows pending restarts only after it has reloaded.
                 self.config.reloaded_at = Moment::now();
-                self.config.pending_check_at = self.config.reloaded_at + SETTLE;
+                self.config.pending_check_at = self.config.reloaded_at + RELOAD_TIME;
                 match start_stop::reload(&postmaster) {
                     Ok(()) => self.call_back_reloaded(),
                     Err(error) => tracing::warn!("Postgres could not be reloaded: {error}"),
@@ -321,7 +329,8 @@ impl Node {
 
     /// The role whose settings the server uses.
     fn role_of_settings(&mut self) -> SettingsRole {
-        match self.postgres.instance.look().is_some_and(|(_, look)| look.in_recovery) {
+        match self.postgres.instance.last_status().is_some_and(|(_, server_status)| server_status.in_recovery)
+        {
             true => role_of_standby(self.upstream().as_ref()),
             false => SettingsRole::Primary,
         }
@@ -329,14 +338,11 @@ impl Node {
 
     /// Checks which parameters need a restart: after each start, each change, and regularly,
     /// because operators edit files.
-    pub(crate) async fn look_for_pending(&mut self) {
+    pub(crate) async fn check_pending_restart(&mut self) {
         let now = Moment::now();
-        let Some(session) = self
-            .postgres
-            .instance
-            .session()
-            .filter(|_| now >= self.config.pending_check_at && self.postgres.instance.look().is_some())
-        else {
+        let Some(session) = self.postgres.instance.session().filter(|_| {
+            now >= self.config.pending_check_at && self.postgres.instance.last_status().is_some()
+        }) else {
             return;
         };
         let role = self.role_of_settings();
@@ -356,34 +362,34 @@ impl Node {
                 }
                 self.config.pending_restart = found;
                 self.config.pending_check_at =
-                    now + now.since(self.config.reloaded_at).clamp(SETTLE, PENDING);
+                    now + now.since(self.config.reloaded_at).clamp(RELOAD_TIME, PENDING_CHECK_INTERVAL);
             }
             Err(error) => {
                 let way_out = "correct what Postgres says; it is tried again automatically";
                 if self.retries.failed_with_new_cause(PENDING_RESTARTS, &error, way_out) {
                     tracing::warn!("pending restarts cannot be read: {error}");
                 }
-                self.config.pending_check_at = now + PENDING;
+                self.config.pending_check_at = now + PENDING_CHECK_INTERVAL;
             }
         }
     }
 
     /// Removes parameters that the installed server does not know or cannot read, and limits
     /// numbers to the valid range.
-    pub(crate) async fn fit(&mut self) {
+    pub(crate) async fn check_parameters(&mut self) {
         let mut settings = Settings::clone(&self.config.settings);
         let postgres = &mut settings.postgres;
         let everywhere =
             [&mut postgres.parameters, &mut postgres.recovery.standby, &mut postgres.recovery.standby_leader];
         for parameters in everywhere.into_iter().chain(postgres.overlays.parameters_mut()) {
-            match self.config.catalog.fit(&settings.paths, parameters).await {
+            match self.config.catalog.make_valid(&settings.paths, parameters).await {
                 Ok(changes) => changes.iter().for_each(|change| tracing::warn!("{change}")),
                 Err(error) => {
                     // Do not write the files now, because the server could refuse the parameters.
                     let now = Moment::now();
-                    self.config.check_at = now + REFIT;
+                    self.config.check_at = now + PARAMETER_CHECK_DELAY;
                     let said = format!("the parameters cannot be held against the server: {error}");
-                    if self.decisions.log_limit.news("fit", &said, now) {
+                    if self.decisions.log_limit.allows("fit", &said, now) {
                         tracing::warn!("{said}");
                     }
                     self.retries.failed(FIT, &error, "correct this error of this host's Postgres (bin_dir)");
@@ -458,8 +464,8 @@ impl Requests {
     }
 
     /// Stores a request for the next decision.
-    pub fn add(&mut self, wish: RequestedAction, answer: oneshot::Sender<CommandReply>) {
-        let request = OperatorRequest { id: self.next_id, asked: Moment::now(), wish };
+    pub fn add(&mut self, action: RequestedAction, answer: oneshot::Sender<CommandReply>) {
+        let request = OperatorRequest { id: self.next_id, asked: Moment::now(), action };
         self.open.insert(request.id, (request, answer));
         self.next_id += 1;
     }
@@ -467,12 +473,12 @@ impl Requests {
     /// Stores a restart that replaces the data directory.
     fn replace(
         &mut self,
-        wish: RequestedAction,
+        action: RequestedAction,
         answer: oneshot::Sender<CommandReply>,
         replacement: Replacement,
     ) {
         self.replacement = Some((self.next_id, Some(replacement)));
-        self.add(wish, answer);
+        self.add(action, answer);
     }
 
     /// Returns what takes the place of the data directory during the restart of this request.
@@ -493,16 +499,16 @@ impl Requests {
 
     /// The quarantine entry that a reinit request wants back.
     pub fn reinit_entry(&self, id: u64) -> Option<String> {
-        match &self.open.get(&id)?.0.wish {
+        match &self.open.get(&id)?.0.action {
             RequestedAction::Reinitialize { entry, .. } => entry.clone(),
             _ => None,
         }
     }
 
     /// Stores in a reinit request if the local copy may be replaced.
-    pub fn set_consent(&mut self, id: u64, result: ReinitCheck) {
+    pub fn set_reinit_check(&mut self, id: u64, result: ReinitCheck) {
         if let Some((request, _)) = self.open.get_mut(&id)
-            && let RequestedAction::Reinitialize { consent, .. } = &mut request.wish
+            && let RequestedAction::Reinitialize { consent, .. } = &mut request.action
         {
             *consent = result;
         }
@@ -510,7 +516,7 @@ impl Requests {
 }
 
 /// Timeout for the check. Most of it is for comparing the data with the leader.
-const PATIENCE: Duration = Duration::from_secs(70);
+const TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The open checks.
 #[derive(Debug, Default)]
@@ -518,11 +524,11 @@ pub struct ReinitChecks(JoinSet<(u64, ReinitCheck)>);
 
 impl ReinitChecks {
     /// Starts the check for request `id`. `entry` is the quarantine entry that replaces the copy.
-    pub fn seek(&mut self, id: u64, leader: NodeName, entry: Option<String>, context: JobContext) {
+    pub fn begin(&mut self, id: u64, leader: NodeName, entry: Option<String>, context: JobContext) {
         self.0.spawn(async move {
             let said = match tokio::time::timeout(
-                PATIENCE,
-                jobs::consent(&context, &leader, entry.as_deref()),
+                TIMEOUT,
+                jobs::check_reinitialize(&context, &leader, entry.as_deref()),
             )
             .await
             {
@@ -530,7 +536,7 @@ impl ReinitChecks {
                 Ok(Err(error)) => ReinitCheck::Refused(format!("{error:#}")),
                 Err(_) => ReinitCheck::Refused(format!(
                     "the check if this copy may be removed did not end within {} s; ask again",
-                    PATIENCE.as_secs()
+                    TIMEOUT.as_secs()
                 )),
             };
             (id, said)

@@ -14,17 +14,17 @@ use tokio::sync::{oneshot, watch};
 
 use crate::jobs::{FinishedJob, JobEffect};
 use crate::node::Node;
-use crate::node::publish::documents::spaced;
+use crate::node::publish::documents::format_time;
 use crate::postgres::Postmaster;
 
 /// The minimum delay after which a missed restart is cancelled. Cycles may be some seconds apart.
-const LATE: Duration = Duration::from_secs(5);
+const MIN_SCHEDULE_TOLERANCE: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Returns an immediate restart for the next decision, or stores a scheduled one.
     pub(crate) fn restart(&mut self, request: RestartRequest) -> Result<RequestedAction, CommandReply> {
         if request.schedule.is_none() {
-            return Ok(self.restart_wish(&request));
+            return Ok(self.restart_action(&request));
         }
         if self.config.settings.cluster.pause {
             return Err(CommandReply::text(500, "Can't schedule restart in the paused state"));
@@ -37,10 +37,10 @@ impl Node {
     }
 
     fn postmaster_start(&self) -> Option<f64> {
-        self.postgres.instance.look().map(|(_, look)| look.postmaster_start)
+        self.postgres.instance.last_status().map(|(_, server_status)| server_status.postmaster_start)
     }
 
-    fn restart_wish(&self, request: &RestartRequest) -> RequestedAction {
+    fn restart_action(&self, request: &RestartRequest) -> RequestedAction {
         RequestedAction::Restart {
             role: request.role.clone(),
             below_version: request.postgres_version.as_ref().map(|(version, _)| *version),
@@ -52,7 +52,7 @@ impl Node {
 
     /// Starts a scheduled restart when its time has come. If Postgres was restarted since, it is
     /// cancelled. It waits for running jobs and the end of a pause, but only for a short time.
-    pub(crate) fn due_restart(&mut self) {
+    pub(crate) fn begin_due_restart(&mut self) {
         let Some(scheduled) = &self.requests.scheduled_restart else { return };
         // A checkpoint can be interrupted. A starting server cannot.
         let busy = self.jobs.running().is_some_and(|job| job.task != Task::Checkpoint);
@@ -72,7 +72,7 @@ impl Node {
         let Ok(late) = u64::try_from(wall_clock::now().as_second() - at).map(Duration::from_secs) else {
             return;
         };
-        if late > (self.config.settings.cluster.loop_wait * 3 / 2).max(LATE) {
+        if late > (self.config.settings.cluster.loop_wait * 3 / 2).max(MIN_SCHEDULE_TOLERANCE) {
             tracing::warn!(
                 "the restart scheduled for {text} is dropped: its time passed {} s ago, while the cluster was paused or this \
                  node was busy; schedule it again if it is still wanted",
@@ -81,10 +81,10 @@ impl Node {
             self.requests.scheduled_restart = None;
             return;
         }
-        let wish = self.restart_wish(&scheduled.request);
+        let action = self.restart_action(&scheduled.request);
         self.requests.scheduled_restart = None;
         let (answer, told) = oneshot::channel();
-        self.requests.add(wish, answer);
+        self.requests.add(action, answer);
         self.requests.waiting_clients.spawn(async move {
             if let Ok(CommandReply { body: ReplyBody::Text(text), .. }) = told.await {
                 tracing::info!("the scheduled restart: {text}");
@@ -94,22 +94,22 @@ impl Node {
 
     /// Answers the client when the job of a restart has ended. If the server is still starting, the
     /// answer waits.
-    pub(crate) fn restarted(&mut self, done: &FinishedJob) {
+    pub(crate) fn answer_restart(&mut self, done: &FinishedJob) {
         let Task::Restart { request: Some(id), timeout, .. } = &done.task else { return };
         let replaces = self.requests.is_replacement(*id);
         if replaces {
-            self.postgres.backups.look_for_copy();
+            self.postgres.backups.check_for_copy();
         }
         let Some((_, answer)) = self.requests.remove(*id) else { return };
         let reply = match &done.result {
             Ok(JobEffect::Starting(server, _)) => {
-                let patience = timeout.unwrap_or_else(|| self.start_patience());
-                let until = self.postgres.instance.down().unwrap_or_else(Moment::now) + patience;
-                let outcome = outcome(Arc::clone(server), self.publisher.status.subscribe(), until);
-                self.requests.waiting_clients.spawn(tell(answer, outcome));
+                let time_limit = timeout.unwrap_or_else(|| self.start_timeout());
+                let until = self.postgres.instance.down_since().unwrap_or_else(Moment::now) + time_limit;
+                let outcome = wait_for_start(Arc::clone(server), self.publisher.status.subscribe(), until);
+                self.requests.waiting_clients.spawn(send_result(answer, outcome));
                 return;
             }
-            Ok(JobEffect::Kept(why)) => CommandReply::text(503, format!("not restarted: {why}")),
+            Ok(JobEffect::NotStopped(why)) => CommandReply::text(503, format!("not restarted: {why}")),
             Ok(_) => CommandReply::text(200, "restarted successfully"),
             Err(error) if replaces => CommandReply::text(503, format!("{error:#}")),
             Err(_) => CommandReply::text(503, "restart failed"),
@@ -119,14 +119,14 @@ impl Node {
     }
 
     /// How long to wait for a start if the request has no timeout.
-    fn start_patience(&self) -> Duration {
+    fn start_timeout(&self) -> Duration {
         let limit = self.config.settings.cluster.failover.primary_start_timeout;
         if limit.is_zero() { self.config.settings.postgres.pg_ctl_timeout } else { limit }
     }
 }
 
 /// Sends the result of the start, unless the client closes the connection.
-async fn tell(mut answer: oneshot::Sender<CommandReply>, outcome: impl Future<Output = CommandReply>) {
+async fn send_result(mut answer: oneshot::Sender<CommandReply>, outcome: impl Future<Output = CommandReply>) {
     let reply = tokio::select! {
         reply = outcome => reply,
         () = answer.closed() => return,
@@ -137,7 +137,7 @@ async fn tell(mut answer: oneshot::Sender<CommandReply>, outcome: impl Future<Ou
 
 /// Waits until the server answers, ends, or the timeout expires. After a timeout the start
 /// continues.
-async fn outcome(
+async fn wait_for_start(
     server: Arc<Postmaster>,
     mut told: watch::Receiver<Arc<NodeStatus>>,
     until: Moment,
@@ -169,12 +169,12 @@ pub struct ScheduledRestart {
 impl ScheduledRestart {
     /// Schedules a restart of the postmaster that started at `started` (epoch seconds).
     pub fn new(request: RestartRequest, started: Option<f64>) -> Self {
-        Self { request, postmaster_start: started.and_then(spaced) }
+        Self { request, postmaster_start: started.and_then(format_time) }
     }
 
     /// Returns true if another postmaster runs now. False if one of the start times is unknown.
     pub fn is_done(&self, started: Option<f64>) -> bool {
-        let now = started.and_then(spaced);
+        let now = started.and_then(format_time);
         self.postmaster_start.is_some() && now.is_some() && self.postmaster_start != now
     }
 

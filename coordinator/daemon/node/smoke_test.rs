@@ -16,7 +16,7 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 /// How long the old primary is asked to lead again. Without it, clients must use this server.
 const GO_BACK: Duration = Duration::from_secs(60);
 /// Pause between two such requests. The old primary must start as a standby first.
-const AGAIN: Duration = Duration::from_secs(3);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How far the test is.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Node {
 
     /// Begins the test when Postgres takes writes, and asks the old primary to lead again after a
     /// failure.
-    pub(crate) fn go_on_with_smoke_test(&mut self, takes_writes: bool) {
+    pub(crate) fn continue_smoke_test(&mut self, takes_writes: bool) {
         if self.hooks.smoke_test.state == SmokeTestState::Idle {
             return;
         }
@@ -131,7 +131,7 @@ impl Node {
                     return self.hooks.smoke_test.end();
                 }
                 if now >= *again {
-                    *again = now + AGAIN;
+                    *again = now + REQUEST_INTERVAL;
                     let request = Failover {
                         leader: Some(context.settings.node.name.to_string()),
                         candidate: Some(former.to_string()),
@@ -141,7 +141,10 @@ impl Node {
                             context.settings.node.name
                         )),
                     };
-                    self.hooks.smoke_test.work.spawn(async move { ask(&context, &request).await });
+                    self.hooks
+                        .smoke_test
+                        .work
+                        .spawn(async move { request_switchover(&context, &request).await });
                 }
                 self.wakeup.at = self.wakeup.at.min(*again);
             }
@@ -151,7 +154,7 @@ impl Node {
 }
 
 /// Asks for a switchover, unless a request is there already. A failed write is repeated later.
-async fn ask(context: &JobContext, request: &Failover) -> Result<(), String> {
+async fn request_switchover(context: &JobContext, request: &Failover) -> Result<(), String> {
     let open = context.view.failover.as_ref();
     if open.is_some_and(|open| open.value == *request) {
         return Ok(());

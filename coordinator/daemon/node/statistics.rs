@@ -14,10 +14,10 @@ use crate::data_dir::approvals;
 use crate::jobs::JobContext;
 use crate::node::certificates::{self, CertificateFile};
 use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
-use crate::postgres::{ConnectTarget, off_loop};
+use crate::postgres::{ConnectTarget, run_blocking};
 
 /// Time between two readings.
-const PAUSE: Duration = Duration::from_secs(60);
+const READ_INTERVAL: Duration = Duration::from_secs(60);
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const PAUSE_OF_ROWS: Duration = Duration::from_secs(600);
 /// Maximum number of databases in which rows are counted.
@@ -59,7 +59,7 @@ pub struct StatisticsReader {
 impl Default for StatisticsReader {
     fn default() -> Self {
         let now = Moment::now();
-        Self { reading: JoinSet::new(), last: Arc::default(), due: now + PAUSE / 6, rows_due: now }
+        Self { reading: JoinSet::new(), last: Arc::default(), due: now + READ_INTERVAL / 6, rows_due: now }
     }
 }
 
@@ -85,7 +85,7 @@ impl StatisticsReader {
     /// Begins a reading. A slow one is not repeated before it has ended.
     pub fn begin(&mut self, context: JobContext) {
         let now = Moment::now();
-        self.due = now + PAUSE;
+        self.due = now + READ_INTERVAL;
         if !self.reading.is_empty() {
             return;
         }
@@ -107,21 +107,21 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
         // A relative path is below the data directory.
         files.extend(named.map(|path| CertificateFile::Chain(paths.data_dir.join(path))));
     }
-    let from_files = off_loop(move || {
+    let from_files = run_blocking(move || {
         Ok(Statistics {
             disks: disks(&paths.data_dir),
-            certificates: certificates::ends(&files),
+            certificates: certificates::expiry_times(&files),
             approvals: approvals::waiting(&paths).len().try_into().unwrap_or_default(),
             ..Statistics::default()
         })
     });
     let mut read = Statistics { rows: last.rows.clone(), ..from_files.await.unwrap_or_default() };
     let Some(session) = &context.session else { return read };
-    if let Err(error) = server(session, &mut read).await {
+    if let Err(error) = read_server(session, &mut read).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
     if counts_rows {
-        read.rows = rows(session, &context.settings.local()).await.unwrap_or_default();
+        read.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
     }
     read
 }
@@ -130,7 +130,7 @@ fn number(value: Option<&Option<String>>) -> u64 {
     value.and_then(Option::as_ref).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-async fn server(session: &PostgresSession, read: &mut Statistics) -> Result<(), QueryError> {
+async fn read_server(session: &PostgresSession, read: &mut Statistics) -> Result<(), QueryError> {
     for row in session.simple(SERVER).await? {
         read.connections = number(row.first());
         read.connections_max = number(row.get(1));
@@ -149,7 +149,7 @@ async fn server(session: &PostgresSession, read: &mut Statistics) -> Result<(), 
 }
 
 /// Returns the live and dead rows of each database.
-async fn rows(
+async fn read_rows(
     session: &PostgresSession,
     target: &ConnectTarget,
 ) -> Result<BTreeMap<String, (u64, u64)>, QueryError> {

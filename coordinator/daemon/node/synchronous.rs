@@ -25,31 +25,34 @@ impl Node {
     pub(crate) fn replicates_from_epoch(
         &mut self,
         view: &ClusterView,
-        look: Option<&(Moment, ServerStatus)>,
+        server_status: Option<&(Moment, ServerStatus)>,
     ) -> Epoch {
-        let Some((at, look)) = look.map(|(at, look)| (*at, look)) else { return Epoch(0) };
+        let Some((at, server_status)) = server_status.map(|(at, server_status)| (*at, server_status)) else {
+            return Epoch(0);
+        };
         // A running primary writes its own WAL, so it counts as not switched.
-        let standby = Some(look).filter(|look| look.in_recovery);
+        let standby = Some(server_status).filter(|server_status| server_status.in_recovery);
         let (known, now, ttl) = (view.epoch(), Moment::now(), self.config.settings.cluster.ttl);
         let called = self
             .members
             .peers
-            .called
+            .detach_request
             .as_ref()
-            .filter(|detach_request| detach_request.stands(known, now, ttl));
-        if let (Some(called), Some(look)) = (called, standby) {
+            .filter(|detach_request| detach_request.is_pending(known, now, ttl));
+        if let (Some(called), Some(server_status)) = (called, standby) {
             // An earlier observation may have been made between two WAL receivers.
-            let turned = called.turned.is_some_and(|since| at > since) && look.standby.receiver.is_none();
+            let turned =
+                called.turned.is_some_and(|since| at > since) && server_status.standby.receiver.is_none();
             return if turned { called.epoch } else { Epoch(0) };
         }
-        let (Some(key), Some(look)) = (&view.leader, standby) else { return Epoch(0) };
+        let (Some(key), Some(server_status)) = (&view.leader, standby) else { return Epoch(0) };
         let followed = self.upstream().filter(|upstream| upstream.member.as_ref() == Some(&key.name));
         // The settings may have changed before the WAL receiver restarted.
         let is_leaders = |receiver: &WalReceiverRow| {
             let sender = receiver.sender_host.as_deref().zip(receiver.sender_port);
             followed.as_ref().is_some_and(|to| sender == Some((&*to.host, i32::from(to.port))))
         };
-        let turned = match &look.standby.receiver {
+        let turned = match &server_status.standby.receiver {
             Some(receiver) => is_leaders(receiver),
             // The next WAL receiver connects to the configured server.
             None => followed.is_some() || self.known_upstream() == Some(None),
@@ -65,7 +68,7 @@ impl Node {
     ) -> anyhow::Result<()> {
         let before = self.store.sync_writes;
         // If this call is cancelled, the result is unknown.
-        (self.store.sync_writes.doubtful, self.store.sync_writes.replaces) =
+        (self.store.sync_writes.uncertain, self.store.sync_writes.replaces) =
             (true, guard.unwrap_or_default());
         let done = match (sync, guard) {
             (Some(sync), guard) => self.store.dcs.write_sync(sync, guard).await,
@@ -84,7 +87,7 @@ impl Node {
             // The store refused this write, so any earlier write is also decided: it failed, or it
             // changed the record.
             Ok(GuardedWrite::Refused(at)) => {
-                (self.store.sync_writes.doubtful, self.store.sync_writes.refused) = (false, Some(at));
+                (self.store.sync_writes.uncertain, self.store.sync_writes.refused) = (false, Some(at));
                 bail!("another node has changed the record meanwhile")
             }
             Err(error @ StoreError::Unknown(_)) => Err(error.into()),
@@ -96,13 +99,13 @@ impl Node {
     }
 
     /// Sets `synchronous_standby_names` and waits until the server uses it.
-    pub(crate) async fn set_names(&mut self, names: &str) -> anyhow::Result<()> {
+    pub(crate) async fn set_standby_names(&mut self, names: &str) -> anyhow::Result<()> {
         let postmaster = self.postgres.instance.postmaster().context("no postmaster runs")?;
         let session = self.postgres.instance.session().context("Postgres does not answer")?;
         let mut conf = self.config.settings.primary_conf();
         conf.kept.remove(STANDBY_NAMES);
         conf.parameters.insert(STANDBY_NAMES.to_owned(), names.to_owned());
-        conf::put(&self.config.settings.paths, &conf).await?;
+        conf::write_async(&self.config.settings.paths, &conf).await?;
         start_stop::reload(&postmaster)?;
         tracing::info!("synchronous_standby_names is now '{names}'");
         self.wakeup.at = Moment::now();
@@ -129,14 +132,12 @@ impl Node {
     }
 
     /// Terminates WAL senders of connections that use a member's name but not its slot.
-    pub(crate) async fn evict(&mut self, pids: &[i32]) -> anyhow::Result<()> {
+    pub(crate) async fn terminate_walsenders(&mut self, pids: &[i32]) -> anyhow::Result<()> {
         let session = self.postgres.instance.session().context("Postgres does not answer")?;
         for pid in pids {
-            let strange = self
-                .postgres
-                .instance
-                .look()
-                .and_then(|(_, look)| look.senders.iter().find(|sender| sender.pid == *pid).cloned());
+            let strange = self.postgres.instance.last_status().and_then(|(_, server_status)| {
+                server_status.senders.iter().find(|sender| sender.pid == *pid).cloned()
+            });
             if let Some(sender) = strange {
                 let now = api::wall_clock::now().as_millisecond();
                 let lived = sender.since.map_or(0, |since| now.saturating_sub(since));

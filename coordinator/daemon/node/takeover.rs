@@ -11,19 +11,19 @@ use config::Credentials;
 use dcs::Moment;
 use tokio::task::JoinSet;
 
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::node::Node;
 use crate::node::decisions::SavedMemory;
 use crate::os::program::Program;
 use crate::postgres::initdb::{identifier, literal};
 use crate::postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::postgres::{
-    ConnectTarget, Conninfo, Paths, conf, initdb, off_loop, parameters, process, start_check,
+    ConnectTarget, Conninfo, Paths, conf, initdb, parameters, process, run_blocking, start_check,
 };
 use crate::settings::{Settings, own_login, source};
 
 /// Delay before failed logins are tested again, because each one writes a line to the server log.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns true if a running server was never managed by matriarch or Patroni. A managed server may
 /// have to be stopped, because another member can be leader now.
@@ -82,14 +82,14 @@ impl Takeover {
             return;
         }
         let settings = Arc::clone(settings);
-        self.trying.spawn(async move { examine(&settings).await.obstacles });
+        self.trying.spawn(async move { check_logins(&settings).await.obstacles });
     }
 
     /// Returns when a test has ended. Pends while there is none.
     pub async fn next(&mut self) {
         match self.trying.join_next().await {
             Some(ended) => {
-                self.again = Moment::now() + AGAIN;
+                self.again = Moment::now() + RETRY_DELAY;
                 self.found = ended.ok().or(self.found.take());
             }
             None => std::future::pending().await,
@@ -100,17 +100,18 @@ impl Takeover {
 impl Node {
     /// Tests the logins of the server. A standby is taken over when they work, a primary when this
     /// node has the leader lease.
-    pub(crate) fn look_at_takeover(&mut self) {
+    pub(crate) fn check_takeover(&mut self) {
         if !self.postgres.takeover.pending {
             return;
         }
         self.postgres.takeover.try_logins(&self.config.settings);
-        let standby = self.postgres.instance.look().is_some_and(|(_, look)| look.in_recovery);
+        let standby =
+            self.postgres.instance.last_status().is_some_and(|(_, server_status)| server_status.in_recovery);
         let proven = self.postgres.takeover.found.as_ref().is_some_and(Vec::is_empty);
         let leads = self.lease.state.borrow().leading().is_some();
         if leads || (standby && proven) {
             match self.mark_taken_over() {
-                Ok(()) => self.taken_over(),
+                Ok(()) => self.finish_takeover(),
                 Err(error) => tracing::error!("{error:#}"),
             }
         }
@@ -125,25 +126,25 @@ impl Node {
     }
 
     /// Finishes the takeover.
-    pub(crate) fn taken_over(&mut self) {
+    pub(crate) fn finish_takeover(&mut self) {
         tracing::info!("took over the running server");
         self.postgres.takeover = Takeover::default();
         let settings = Arc::clone(&self.config.settings);
         self.postgres.takeover.trying.spawn(async move {
             let paths = settings.paths.clone();
             // A clone copies these files, even if the configuration is in another directory.
-            let saved = off_loop(move || conf::save_copies(&paths).map_err(std::io::Error::other)).await;
+            let saved = run_blocking(move || conf::save_copies(&paths).map_err(std::io::Error::other)).await;
             if let Err(error) = saved {
                 tracing::warn!("the configuration was not copied into the data directory: {error}");
             }
-            complete(&settings).await;
+            create_missing_roles(&settings).await;
             Vec::new()
         });
     }
 }
 
 /// Timeout for one login.
-const LOGIN: Duration = Duration::from_secs(5);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A slot that does not exist. The request to drop it needs a replication login, but changes
 /// nothing.
 const NO_SLOT: &str = "matriarch_tries_its_login";
@@ -164,7 +165,7 @@ struct RoleAttributes {
 }
 
 /// Tests each login in the way the cluster uses it.
-pub async fn examine(settings: &Settings) -> LoginProblems {
+pub async fn check_logins(settings: &Settings) -> LoginProblems {
     let mut found = LoginProblems::default();
     found.obstacles.extend(parameters::version_mismatch(&settings.paths, settings.version));
     let session = match PostgresSession::open(&settings.local(), SessionTimeouts::default()).await {
@@ -175,7 +176,7 @@ pub async fn examine(settings: &Settings) -> LoginProblems {
         }
     };
     if let Err(error) = with_session(settings, &session, &mut found).await {
-        found.obstacles.push(format!("the server did not report its roles: {}", chain(&error)));
+        found.obstacles.push(format!("the server did not report its roles: {}", error_chain(&error)));
     }
     found
 }
@@ -187,7 +188,7 @@ fn no_session(settings: &Settings, error: &QueryError) -> String {
         (Some(why), None) => wrong_password("superuser", &target.login.user, &why),
         (None, _) => format!(
             "{}; correct postgresql.listen, or unix_socket_directories if use_unix_socket is on",
-            chain(error)
+            error_chain(error)
         ),
     }
 }
@@ -342,7 +343,7 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
     if let Some(password) = &target.login.password {
         program = program.env("PGPASSWORD", password.reveal());
     }
-    let said = program.run(LOGIN).await.ok()?.errors();
+    let said = program.run(LOGIN_TIMEOUT).await.ok()?.errors();
     let why = refusal(&said)?;
     Some(wrong_password("replication", &target.login.user, why))
 }
@@ -357,7 +358,7 @@ fn refusal(said: &str) -> Option<&str> {
 }
 
 /// Creates missing roles of the configuration on a primary. Existing roles are not changed.
-pub async fn complete(settings: &Settings) {
+pub async fn create_missing_roles(settings: &Settings) {
     let made = async {
         let session = PostgresSession::open(&settings.local(), SessionTimeouts::default()).await?;
         if session.is_in_recovery().await? {
@@ -367,22 +368,22 @@ pub async fn complete(settings: &Settings) {
         let replication = &postgresql.roles.replication;
         if role(&session, &replication.username).await?.is_none() {
             let (name, password) = (&replication.username, replication.password.as_ref());
-            initdb::ensure(&session, name, password, &["REPLICATION"]).await?;
+            initdb::create_or_alter_role(&session, name, password, &["REPLICATION"]).await?;
             tracing::info!("made the role {name}, which the server did not have");
         }
         if let Some(rewind) = &postgresql.roles.rewind
             && role(&session, &rewind.username).await?.is_none()
         {
-            initdb::ensure(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
+            initdb::create_or_alter_role(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
             initdb::grant_rewind(&session, &rewind.username).await?;
             tracing::info!("made the role {}, which the server did not have", rewind.username);
         }
         Ok::<_, QueryError>(())
     };
     if let Err(error) = made.await {
-        tracing::warn!("the roles of postgresql.authentication are not complete: {}", chain(&error));
+        tracing::warn!("the roles of postgresql.authentication are not complete: {}", error_chain(&error));
     }
-    for advice in examine(settings).await.advice {
+    for advice in check_logins(settings).await.advice {
         tracing::warn!("{advice}");
     }
 }

@@ -19,7 +19,7 @@ use crate::postgres::{ConnectTarget, Paths, replication};
 const LEFT_OUT: &str = "left out";
 
 /// Timeout for reading the leader's history.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The leader whose history is to be read.
 pub struct HistoryRequest {
@@ -45,8 +45,8 @@ impl HistoryReader {
     pub fn begin(&mut self, question: HistoryRequest) {
         self.under_way.abort_all();
         self.under_way.spawn(async move {
-            let read = tokio::time::timeout(PATIENCE, read(&question)).await;
-            read.unwrap_or_else(|_| Err(anyhow::anyhow!("it did not answer within {PATIENCE:?}")))
+            let read = tokio::time::timeout(TIMEOUT, read(&question)).await;
+            read.unwrap_or_else(|_| Err(anyhow::anyhow!("it did not answer within {TIMEOUT:?}")))
                 .with_context(|| format!("reading the timeline history of {}", question.member))
         });
     }
@@ -58,7 +58,7 @@ impl HistoryReader {
                 Some(Ok(Ok(history))) => return Some(history),
                 Some(Ok(Err(error))) => {
                     let why = format!("{error:#}");
-                    if self.said.rare(&why, Moment::now()) {
+                    if self.said.allows_rarely(&why, Moment::now()) {
                         tracing::warn!("{why}");
                     }
                     return None;

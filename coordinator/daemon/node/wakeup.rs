@@ -31,15 +31,15 @@ impl Wakeup {
 impl Node {
     /// Time of the next cycle if no event happens. The end of the lease limits it, so that the node
     /// can step down in time.
-    pub(crate) fn next_look(&self) -> Moment {
+    pub(crate) fn next_cycle_time(&self) -> Moment {
         // The lease thread renews only if the loop has completed a cycle within `ttl`.
         let pulse = self
             .postgres
             .instance
             .check_interval(self.commits_wait())
             .min(self.config.settings.cluster.ttl / 2);
-        let look = self.wakeup.at.min(Moment::now().in_step(pulse));
-        self.lease.state.borrow().leading().map_or(look, |held| look.min(held.soft))
+        let server_status = self.wakeup.at.min(Moment::now().in_step(pulse));
+        self.lease.state.borrow().leading().map_or(server_status, |held| server_status.min(held.soft))
     }
 
     /// Returns true if commits wait for a standby. The node must then notice its failure at once.

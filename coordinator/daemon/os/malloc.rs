@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 /// First run after the start, because starting needs more memory.
-const SOON: Duration = Duration::from_secs(10);
+const FIRST_DELAY: Duration = Duration::from_secs(10);
 /// Interval of later runs.
 const LATER_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -12,21 +12,21 @@ const LATER_INTERVAL: Duration = Duration::from_secs(600);
 /// threads start.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code, reason = "no library offers mallopt")]
-pub fn share() {
+pub fn use_one_arena() {
     // SAFETY: the call takes no pointer and only sets the number of arenas.
     unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
 }
 
 #[cfg(not(target_env = "gnu"))]
-pub fn share() {}
+pub fn use_one_arena() {}
 
 /// Returns unused memory regularly, as long as the future is polled.
-pub async fn give_back() {
-    let mut pause = SOON;
+pub async fn trim_regularly() {
+    let mut pause = FIRST_DELAY;
     loop {
         tokio::time::sleep(pause).await;
         trim();
-        if pause == SOON {
+        if pause == FIRST_DELAY {
             unmap_tables();
         }
         pause = LATER_INTERVAL;

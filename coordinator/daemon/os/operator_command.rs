@@ -9,7 +9,7 @@ use crate::os::program::Program;
 
 /// Time limit for a command that fills a database. The job can be cancelled earlier; this only ends
 /// a command that hangs.
-pub const FILLING: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const POST_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Creates the program for the setting `key`. It gets the environment of the daemon, except
 /// variables that only the daemon may see.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 /// The extra time that each message of a stopping daemon requests.
 const EXTENSION: Duration = Duration::from_secs(120);
 /// How often a stopping daemon sends the message.
-pub const STILL: Duration = Duration::from_secs(20);
+pub const EXTENSION_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The states for systemd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum SystemdState {
 }
 
 /// Notifies systemd, if it has started the daemon with `NOTIFY_SOCKET`.
-pub fn tell(word: SystemdState) {
+pub fn notify(word: SystemdState) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
         && let Err(error) = send(&socket, word)
     {

@@ -35,7 +35,7 @@ impl SuspendTimer {
     /// Returns at `end`, or at once if it has passed. Only the last call counts.
     pub async fn at(&self, end: Moment) {
         if let Some(timer) = &self.0
-            && go_off(timer, end).await.is_ok()
+            && wait_for_expiry(timer, end).await.is_ok()
         {
             return;
         }
@@ -50,7 +50,7 @@ impl SuspendTimer {
 }
 
 /// Sets the timer and waits for it.
-async fn go_off(timer: &AsyncFd<OwnedFd>, end: Moment) -> io::Result<()> {
+async fn wait_for_expiry(timer: &AsyncFd<OwnedFd>, end: Moment) -> io::Result<()> {
     let nanos = i64::try_from(end.0.max(1)).unwrap_or(i64::MAX);
     let value = Timespec { tv_sec: nanos / 1_000_000_000, tv_nsec: nanos % 1_000_000_000 };
     let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };

@@ -8,15 +8,15 @@ use dcs::WatchedView;
 use tokio::sync::watch;
 
 use crate::log::retries::Retries;
-use crate::postgres::{files, off_loop};
+use crate::postgres::{files, run_blocking};
 
 /// Pause after a failure.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The lines can contain passwords. PgBouncer runs as the same user or in its group.
 const MODE: u32 = 0o640;
 
 /// Writes the file whenever another member leads, until the settings change.
-pub async fn keep(
+pub async fn keep_updated(
     file: PathBuf,
     databases: BTreeMap<String, String>,
     mut seen: watch::Receiver<WatchedView>,
@@ -28,7 +28,7 @@ pub async fn keep(
         let written = match leader {
             Some((host, port)) => {
                 let (path, text) = (file.clone(), text(&file, &databases, &host, port));
-                off_loop(move || files::write_if_changed(&path, text.as_bytes(), MODE)).await.map(drop)
+                run_blocking(move || files::write_if_changed(&path, text.as_bytes(), MODE)).await.map(drop)
             }
             None => Ok(()),
         };
@@ -38,7 +38,7 @@ pub async fn keep(
         }
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(AGAIN), if written.is_err() => {}
+            () = tokio::time::sleep(RETRY_DELAY), if written.is_err() => {}
         }
     }
 }

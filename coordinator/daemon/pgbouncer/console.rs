@@ -10,7 +10,7 @@ use crate::postgres::query::{QueryError, open_console};
 use crate::postgres::{ConnectTarget, PostgresLogin};
 
 /// Time limit for a connection, and for each command that does not wait for clients.
-const ANSWER: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a console was not useful.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ impl Console {
             },
         };
         let mut connection = JoinSet::new();
-        match open_console(&target, ANSWER, &mut connection).await {
+        match open_console(&target, ANSWER_TIMEOUT, &mut connection).await {
             Ok(client) => Ok(Self { client, connection }),
             Err(QueryError::Connect { reason, .. }) => Err(ConsoleError::Connect(reason)),
             Err(error) => Err(ConsoleError::Connect(error.to_string())),
@@ -80,7 +80,7 @@ impl Console {
 
     /// Runs a command that does not wait for clients, and returns its rows.
     pub async fn run(&self, command: &str) -> Result<Vec<SimpleQueryRow>, ConsoleError> {
-        self.run_within(command, ANSWER).await
+        self.run_within(command, ANSWER_TIMEOUT).await
     }
 
     /// Runs a command for each database of the cluster. Returns what PgBouncer refused, but not what

@@ -14,15 +14,15 @@ use super::PgBouncerState;
 use crate::os::url::rest_address;
 
 /// A connection to the leader's daemon stays open for this time, because it ends with the daemon.
-const HELD: Duration = Duration::from_millis(500);
+const DAEMON_CONNECTION_TIME: Duration = Duration::from_millis(500);
 /// The same for one to its Postgres, if the daemon does not answer.
 const POSTGRES_HELD: Duration = Duration::from_secs(5);
 /// Time limit for a new connection, and for the answer of the daemon.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The question to the daemon. A frozen one accepts connections, but does not answer.
 const QUESTION: &[u8] = b"GET /liveness HTTP/1.1\r\nHost: matriarch\r\n\r\n";
 /// Pause after a connection that was closed at once.
-const AGAIN: Duration = Duration::from_millis(5);
+const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
 /// Why the leader counts as lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,13 +102,13 @@ fn note(state: &watch::Sender<PgBouncerState>, loss: Option<LeaderLoss>) {
 
 async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
     loop {
-        let loss = lost(target).await;
+        let loss = wait_for_loss(target).await;
         note(state, Some(loss));
         while matches!(
-            contact(&target.postgres, &[], HELD).await,
+            contact(&target.postgres, &[], DAEMON_CONNECTION_TIME).await,
             ConnectionResult::Refused | ConnectionResult::Silent
         ) {
-            sleep(HELD).await;
+            sleep(DAEMON_CONNECTION_TIME).await;
         }
         note(state, None);
     }
@@ -116,14 +116,14 @@ async fn follow(target: &WatchedLeader, state: &watch::Sender<PgBouncerState>) {
 
 /// Returns when the daemon of the leader does not answer, and its Postgres accepts no connection. If
 /// only the daemon has ended, Postgres takes writes until the end of the lease.
-async fn lost(target: &WatchedLeader) -> LeaderLoss {
+async fn wait_for_loss(target: &WatchedLeader) -> LeaderLoss {
     loop {
-        if contact(&target.rest, target.question, HELD).await == ConnectionResult::Open {
+        if contact(&target.rest, target.question, DAEMON_CONNECTION_TIME).await == ConnectionResult::Open {
             continue;
         }
         match contact(&target.postgres, &[], POSTGRES_HELD).await {
             ConnectionResult::Open => {}
-            ConnectionResult::Closed => sleep(AGAIN).await,
+            ConnectionResult::Closed => sleep(RECONNECT_DELAY).await,
             ConnectionResult::Refused => return LeaderLoss::Refused,
             ConnectionResult::Silent => return LeaderLoss::Silent,
         }
@@ -132,7 +132,7 @@ async fn lost(target: &WatchedLeader) -> LeaderLoss {
 
 /// Opens a connection, asks the question, and waits for this time whether the connection ends.
 async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) -> ConnectionResult {
-    let mut stream = match timeout(CONNECT, TcpStream::connect((host.as_str(), *port))).await {
+    let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), *port))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
             return ConnectionResult::Refused;
@@ -145,7 +145,7 @@ async fn contact((host, port): &(String, u16), question: &[u8], held: Duration) 
             stream.write_all(question).await?;
             stream.read(&mut answer).await
         };
-        match timeout(CONNECT, asked).await {
+        match timeout(CONNECT_TIMEOUT, asked).await {
             Ok(Ok(length)) if length > 0 => {}
             Ok(_) => return ConnectionResult::Closed,
             Err(_) => return ConnectionResult::Silent,
@@ -171,9 +171,9 @@ mod tests {
         let (rest_address, postgres_address) = (address(&rest), address(&postgres));
         let target =
             WatchedLeader { leader, rest: rest_address, question: QUESTION, postgres: postgres_address };
-        assert!(timeout(CONNECT * 2, lost(&target)).await.is_err(), "Postgres goes on");
+        assert!(timeout(CONNECT_TIMEOUT * 2, wait_for_loss(&target)).await.is_err(), "Postgres goes on");
         drop(postgres);
-        assert_eq!(lost(&target).await, LeaderLoss::Refused);
+        assert_eq!(wait_for_loss(&target).await, LeaderLoss::Refused);
         let mut daemon = tokio::task::JoinSet::new();
         daemon.spawn(async move {
             let mut open = Vec::new();
@@ -183,8 +183,11 @@ mod tests {
                 open.push(connection);
             }
         });
-        assert!(timeout(CONNECT * 2, lost(&target)).await.is_err(), "the daemon lets clients wait");
+        assert!(
+            timeout(CONNECT_TIMEOUT * 2, wait_for_loss(&target)).await.is_err(),
+            "the daemon lets clients wait"
+        );
         daemon.shutdown().await;
-        assert_eq!(lost(&target).await, LeaderLoss::Refused);
+        assert_eq!(wait_for_loss(&target).await, LeaderLoss::Refused);
     }
 }

@@ -11,32 +11,32 @@ use tokio::sync::watch;
 
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
-use super::pause::about_sessions;
+use super::pause::session_pooling_warning;
 use super::{LocalServerRole, PgBouncerState};
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
 use crate::os::operator_command;
 
 /// Pause after a failure while clients may wait.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The same while another member leads.
 const TEST_AGAIN: Duration = Duration::from_secs(30);
 /// How often each member looks for a pause. One of a primary that takes writes has no reason, and may
 /// last no longer than this.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time limit for the answer to a pause after a failure. The pause begins at once, but its answer waits
 /// for the end of all transactions, also of those on a silent server.
-const PAUSED: Duration = Duration::from_millis(100);
+const PAUSE_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// If no transaction of waiting clients ends within this time, PgBouncer does not reach the leader.
-const SERVED: Duration = Duration::from_secs(1);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for the operator's command.
-const COMMAND: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take until PgBouncer knows the new address.
-const KNOWN: Duration = Duration::from_secs(2);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before PgBouncer is asked for the address again.
-const ASK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s).
-const LOGIN: &str = "0.1";
+const LOGIN_RETRY_SECONDS: &str = "0.1";
 
 /// One PgBouncer, and the commands that it has received.
 pub struct PgBouncerLink {
@@ -48,18 +48,18 @@ pub struct PgBouncerLink {
     console: Option<Console>,
     /// Clients were paused because there is no primary. It stays true after `pause_timeout`, so that
     /// they are not paused again for the same reason.
-    holds: bool,
+    has_paused: bool,
     /// This member began the present pause, because its primary had crashed or was killed.
     is_crash_pause: bool,
     /// The beginning of the local primary that PgBouncer knows (`PgBouncerState::begun`).
-    told: u64,
+    known_start: u64,
     /// When PgBouncer got the address of the local primary.
-    led: Moment,
+    address_set_at: Moment,
     /// Since when clients have been seen to wait.
     paused: Option<Moment>,
     /// When to set PgBouncer's own delay after refused logins again, and the delay.
     restore: Option<(Moment, String)>,
-    said: RateLimit,
+    log_limit: RateLimit,
 }
 
 impl PgBouncerLink {
@@ -75,13 +75,13 @@ impl PgBouncerLink {
             seen,
             retries,
             console: None,
-            holds: false,
+            has_paused: false,
             is_crash_pause: false,
-            told: 0,
-            led: Moment::default(),
+            known_start: 0,
+            address_set_at: Moment::default(),
             paused: None,
             restore: None,
-            said: RateLimit::default(),
+            log_limit: RateLimit::default(),
         }
     }
 
@@ -95,7 +95,7 @@ impl PgBouncerLink {
         loop {
             let now = state.borrow_and_update().clone();
             let done = self.step(&now, &state).await;
-            if now.server == LocalServerRole::Soon {
+            if now.server == LocalServerRole::Starting {
                 unpaused.send_if_modified(|consoles| consoles.remove(&self.address.to_string()));
             }
             match &done {
@@ -108,8 +108,8 @@ impl PgBouncerLink {
             }
             let again = match done {
                 Err(_) if now.server == LocalServerRole::Other && now.loss.is_none() => TEST_AGAIN,
-                Err(_) => AGAIN,
-                Ok(()) => self.next_look(&now),
+                Err(_) => RETRY_DELAY,
+                Ok(()) => self.next_check(&now),
             };
             let closed = async {
                 match &mut self.console {
@@ -137,30 +137,31 @@ impl PgBouncerLink {
             None => (Console::open(&self.config, &self.address).await?, true),
         };
         if now.must_wait() {
-            let is_sure = now.server == LocalServerRole::Soon || now.loss == Some(LeaderLoss::Refused);
-            if !self.holds && (is_sure || !self.is_served(&console, state.clone()).await?) {
-                self.is_crash_pause = now.has_crashed && now.server == LocalServerRole::Soon;
-                self.console = Some(self.hold(console).await?);
+            let is_sure = now.server == LocalServerRole::Starting || now.loss == Some(LeaderLoss::Refused);
+            if !self.has_paused && (is_sure || !self.is_served(&console, state.clone()).await?) {
+                self.is_crash_pause = now.has_crashed && now.server == LocalServerRole::Starting;
+                self.console = Some(self.pause_clients(console).await?);
                 return Ok(());
             }
         } else if now.server == LocalServerRole::Other {
-            self.holds = false;
+            self.has_paused = false;
         }
         // A PgBouncer that was restarted may have an old address again.
         if now.server == LocalServerRole::Primary
-            && (self.told != now.begun || is_new && self.leads_elsewhere(&console, name).await?.is_some())
+            && (self.known_start != now.begun
+                || is_new && self.database_with_other_address(&console, name).await?.is_some())
         {
-            self.lead(&console, name, own).await?;
+            self.set_address(&console, name, own).await?;
             // If the server is about to stop, its clients must go on waiting.
             let still =
                 |state: &PgBouncerState| state.begun == now.begun && state.server == LocalServerRole::Primary;
             if still(&state.borrow()) {
                 self.resume(&console).await?;
-                (self.told, self.holds, self.led) = (now.begun, false, Moment::now());
+                (self.known_start, self.has_paused, self.address_set_at) = (now.begun, false, Moment::now());
                 tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
             }
         } else {
-            self.look(&console, state).await?;
+            self.check_pause(&console, state).await?;
         }
         self.console = Some(console);
         Ok(())
@@ -168,21 +169,21 @@ impl PgBouncerLink {
 
     /// Lets the clients wait. Otherwise PgBouncer fails to log in, and disconnects them. Returns an open
     /// connection.
-    async fn hold(&mut self, console: Console) -> Result<Console, ConsoleError> {
+    async fn pause_clients(&mut self, console: Console) -> Result<Console, ConsoleError> {
         let mut usable = Some(console);
         for command in for_each_database("PAUSE", &self.config) {
             let console = match usable.take() {
                 Some(console) => console,
                 None => Console::open(&self.config, &self.address).await?,
             };
-            match console.run_within(&command, PAUSED).await {
+            match console.run_within(&command, PAUSE_ANSWER_TIMEOUT).await {
                 Ok(_) | Err(ConsoleError::Refused(..)) => usable = Some(console),
                 // PgBouncer goes on with the pause, but this connection cannot be used again.
                 Err(ConsoleError::TimedOut(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        (self.holds, self.paused) = (true, self.paused.or(Some(Moment::now())));
+        (self.has_paused, self.paused) = (true, self.paused.or(Some(Moment::now())));
         tracing::info!("clients of PgBouncer at {} wait, because there is no primary", self.address);
         match usable {
             Some(console) => Ok(console),
@@ -199,7 +200,7 @@ impl PgBouncerLink {
     ) -> Result<bool, ConsoleError> {
         let before = console.sum("SHOW STATS_TOTALS", &["xact_count"], &self.config).await?;
         tokio::select! {
-            () = tokio::time::sleep(SERVED) => {}
+            () = tokio::time::sleep(PROGRESS_TIMEOUT) => {}
             _ = state.changed() => return Ok(true),
         }
         let waiting = console.sum("SHOW POOLS", &["cl_waiting", "sv_active"], &self.config).await?;
@@ -208,7 +209,7 @@ impl PgBouncerLink {
     }
 
     /// Gives PgBouncer the address of the local server.
-    async fn lead(&self, console: &Console, name: &NodeName, own: &Address) -> anyhow::Result<()> {
+    async fn set_address(&self, console: &Console, name: &NodeName, own: &Address) -> anyhow::Result<()> {
         match &self.config.address {
             // The daemon on PgBouncer's host writes the file, perhaps a moment later.
             NewAddress::Same | NewAddress::File(_) => {}
@@ -219,26 +220,26 @@ impl PgBouncerLink {
             NewAddress::Command(line) => {
                 let program = operator_command::program("pgbouncer.command", line)?;
                 let arguments = [self.address.to_string(), own.host.clone(), own.port.to_string()];
-                let done = program.args(arguments).succeed(COMMAND).await;
+                let done = program.args(arguments).succeed(COMMAND_TIMEOUT).await;
                 done.context("pgbouncer.command did not succeed")?;
             }
         }
-        let end = Moment::now() + KNOWN;
+        let end = Moment::now() + RELOAD_TIMEOUT;
         loop {
             console.run("RELOAD").await?;
             // PgBouncer 1.18 reports no error if it cannot read its file.
-            let Some(wrong) = self.leads_elsewhere(console, name).await? else { return Ok(()) };
+            let Some(wrong) = self.database_with_other_address(console, name).await? else { return Ok(()) };
             ensure!(
                 Moment::now() < end,
                 "{wrong} and not to {own}, after a RELOAD: look at its log and its files"
             );
-            tokio::time::sleep(ASK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns a database of this cluster that leads to another member. If PgBouncer's address does
     /// not change, that is right.
-    async fn leads_elsewhere(
+    async fn database_with_other_address(
         &self,
         console: &Console,
         me: &NodeName,
@@ -261,7 +262,7 @@ impl PgBouncerLink {
     /// tells new clients that it leads to a standby.
     async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
         let usual = console.setting("server_login_retry").await?;
-        console.run(&format!("SET server_login_retry = '{LOGIN}'")).await?;
+        console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
         let delay = usual.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         self.restore = delay.map(|delay| (Moment::now() + delay, usual));
         let mut refused = console.run_for_each("RECONNECT", &self.config).await?;
@@ -273,7 +274,7 @@ impl PgBouncerLink {
         }
         let sessions = console.pooled_by_session(&self.config).await?;
         if !sessions.is_empty() {
-            self.warn(&about_sessions(&self.address, &sessions));
+            self.warn(&session_pooling_warning(&self.address, &sessions));
         }
         if console.setting("tcp_user_timeout").await? == "0" {
             self.warn(&format!(
@@ -288,7 +289,7 @@ impl PgBouncerLink {
     /// True if the local server has just begun to take writes. Another member may then ask for a pause
     /// too late, because it has only seen that the old leader is lost.
     fn is_new_primary(&self, now: &PgBouncerState) -> bool {
-        now.server == LocalServerRole::Primary && Moment::now().since(self.led) < LOOK
+        now.server == LocalServerRole::Primary && Moment::now().since(self.address_set_at) < CHECK_INTERVAL
     }
 
     /// True if this member has paused the clients for its own primary, and another member takes writes.
@@ -307,10 +308,10 @@ impl PgBouncerLink {
     }
 
     /// Returns when the present pause must end.
-    fn limit(&self, now: &PgBouncerState) -> Option<Moment> {
+    fn pause_deadline(&self, now: &PgBouncerState) -> Option<Moment> {
         let limit = match now.server {
             LocalServerRole::Primary if self.is_new_primary(now) => Duration::ZERO,
-            LocalServerRole::Primary => LOOK,
+            LocalServerRole::Primary => CHECK_INTERVAL,
             _ if self.has_paused_too_late(now) => Duration::ZERO,
             _ => self.config.pause_timeout,
         };
@@ -318,17 +319,17 @@ impl PgBouncerLink {
     }
 
     /// Returns when to look at PgBouncer again.
-    fn next_look(&self, now: &PgBouncerState) -> Duration {
+    fn next_check(&self, now: &PgBouncerState) -> Duration {
         // If clients do not wait yet, PgBouncer still reaches a leader that this member does not.
-        let is_soon = self.is_new_primary(now) || self.is_crash_pause || now.must_wait() && !self.holds;
-        let limit = self.limit(now).map_or(LOOK, |at| Moment::now().until(at));
-        if is_soon { AGAIN } else { limit.clamp(AGAIN, LOOK) }
+        let is_soon = self.is_new_primary(now) || self.is_crash_pause || now.must_wait() && !self.has_paused;
+        let limit = self.pause_deadline(now).map_or(CHECK_INTERVAL, |at| Moment::now().until(at));
+        if is_soon { RETRY_DELAY } else { limit.clamp(RETRY_DELAY, CHECK_INTERVAL) }
     }
 
     /// Ends a pause that lasts too long. A former leader that was frozen may have asked for it too late,
     /// or the new leader cannot reach this PgBouncer. Also sets PgBouncer's own delay after refused
     /// logins again.
-    async fn look(
+    async fn check_pause(
         &mut self,
         console: &Console,
         state: &watch::Receiver<PgBouncerState>,
@@ -340,7 +341,7 @@ impl PgBouncerLink {
         self.paused = is_paused.then(|| self.paused.unwrap_or(Moment::now()));
         self.is_crash_pause &= is_paused;
         let now = state.borrow().clone();
-        if self.limit(&now).is_none_or(|at| Moment::now() < at) {
+        if self.pause_deadline(&now).is_none_or(|at| Moment::now() < at) {
             return Ok(());
         }
         if now.server == LocalServerRole::Primary {
@@ -361,18 +362,18 @@ impl PgBouncerLink {
             }
             let leader = leader(&self.seen.borrow());
             if let Some((name, address)) = leader
-                && let Err(error) = self.lead(console, &name, &address).await
+                && let Err(error) = self.set_address(console, &name, &address).await
             {
                 self.warn(&format!("PgBouncer at {} may lead to an old primary: {error:#}", self.address));
             }
-            self.holds = true;
+            self.has_paused = true;
         }
         Ok(self.resume(console).await?)
     }
 
     /// Logs a warning, but the same one only every ten minutes.
     fn warn(&mut self, text: &str) {
-        if self.said.rare(text, Moment::now()) {
+        if self.log_limit.allows_rarely(text, Moment::now()) {
             tracing::warn!("{text}");
         }
     }

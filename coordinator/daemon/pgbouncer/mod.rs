@@ -38,7 +38,7 @@ enum LocalServerRole {
     /// The primary, which will be stopped on purpose.
     Stopping,
     /// This node leads, and its server does not take writes yet: clients wait.
-    Soon,
+    Starting,
     /// It takes writes.
     Primary,
 }
@@ -68,7 +68,7 @@ impl PgBouncerState {
     fn must_wait(&self) -> bool {
         match self.server {
             _ if self.is_unmanaged => false,
-            LocalServerRole::Soon => true,
+            LocalServerRole::Starting => true,
             LocalServerRole::Other => self.loss.is_some(),
             LocalServerRole::Stopping | LocalServerRole::Primary => false,
         }
@@ -82,7 +82,7 @@ impl PgBouncerState {
 }
 
 /// The longest time that the start of a crashed primary waits for the pause of the PgBouncers.
-const PAUSED: Duration = Duration::from_millis(500);
+const CRASH_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The PgBouncers in front of this cluster. Clones are the same.
 #[derive(Debug, Clone, Default)]
@@ -120,13 +120,13 @@ impl PgBouncers {
     }
 
     /// Notes at once that the local primary has ended without a planned stop.
-    pub fn crashed(&self) {
+    pub fn note_crash(&self) {
         self.state.send_if_modified(|state| {
             let ends = state.server == LocalServerRole::Primary && !state.is_unmanaged;
             if ends {
                 let consoles = state.config.iter().flat_map(|config| &config.consoles);
                 self.unpaused.send_replace(consoles.map(Address::to_string).collect());
-                state.become_server(LocalServerRole::Soon);
+                state.become_server(LocalServerRole::Starting);
                 state.has_crashed = true;
             }
             ends
@@ -135,15 +135,15 @@ impl PgBouncers {
 
     /// Waits until the clients are paused after a crash. A server in recovery refuses logins, and then
     /// PgBouncer disconnects the clients that are not paused.
-    pub async fn paused_after_crash(&self) {
+    pub async fn wait_for_crash_pause(&self) {
         let mut unpaused = self.unpaused.subscribe();
         // A PgBouncer that does not answer must not delay the recovery.
-        let _ = tokio::time::timeout(PAUSED, unpaused.wait_for(BTreeSet::is_empty)).await;
+        let _ = tokio::time::timeout(CRASH_PAUSE_TIMEOUT, unpaused.wait_for(BTreeSet::is_empty)).await;
         self.unpaused.send_replace(BTreeSet::new());
     }
 
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
-    pub fn takes_writes(&self) {
+    pub fn note_writable(&self) {
         self.state.send_modify(|state| state.become_server(LocalServerRole::Primary));
     }
 
@@ -156,7 +156,7 @@ impl PgBouncers {
                 match &postmaster {
                     Some(postmaster) => {
                         postmaster.exited().await;
-                        self.crashed();
+                        self.note_crash();
                         let pid = Some(postmaster.pid());
                         self.state.send_if_modified(|state| std::mem::replace(&mut state.ended, pid) != pid);
                     }
@@ -186,7 +186,12 @@ impl PgBouncers {
                 }
                 if let NewAddress::File(file) = &config.address {
                     let databases = config.databases.clone();
-                    tasks.spawn(address_file::keep(file.clone(), databases, seen.clone(), retries.clone()));
+                    tasks.spawn(address_file::keep_updated(
+                        file.clone(),
+                        databases,
+                        seen.clone(),
+                        retries.clone(),
+                    ));
                 }
             }
             // The sender is in `self`, so this ends only with a change.
@@ -209,7 +214,7 @@ fn server(status: &NodeStatus, before: LocalServerRole) -> LocalServerRole {
             LocalServerRole::Primary
         }
         LocalServerRole::Primary if runs => LocalServerRole::Primary,
-        _ => LocalServerRole::Soon,
+        _ => LocalServerRole::Starting,
     }
 }
 
@@ -234,10 +239,13 @@ mod tests {
         };
         assert_eq!(of(&status, PostgresState::Running, LocalServerRole::Other), LocalServerRole::Primary);
         assert_eq!(of(&silent, PostgresState::Unknown, LocalServerRole::Primary), LocalServerRole::Primary);
-        assert_eq!(of(&silent, PostgresState::Crashed, LocalServerRole::Primary), LocalServerRole::Soon);
-        assert_eq!(of(&silent, PostgresState::Starting, LocalServerRole::Soon), LocalServerRole::Soon);
+        assert_eq!(of(&silent, PostgresState::Crashed, LocalServerRole::Primary), LocalServerRole::Starting);
+        assert_eq!(
+            of(&silent, PostgresState::Starting, LocalServerRole::Starting),
+            LocalServerRole::Starting
+        );
         assert_eq!(of(&status, PostgresState::Stopping, LocalServerRole::Primary), LocalServerRole::Stopping);
-        assert_eq!(of(&silent, PostgresState::Stopped, LocalServerRole::Stopping), LocalServerRole::Soon);
+        assert_eq!(of(&silent, PostgresState::Stopped, LocalServerRole::Stopping), LocalServerRole::Starting);
         assert_eq!(
             of(&status, PostgresState::Running, LocalServerRole::Stopping),
             LocalServerRole::Primary,

@@ -42,7 +42,7 @@ impl PgBouncers {
         while let Some(Ok((address, opened))) = opening.join_next().await {
             match opened {
                 Ok(consoles) => ready.push((address, consoles)),
-                Err(error) => not_paused(&address, &error),
+                Err(error) => warn_not_paused(&address, &error),
             }
         }
         self.state.send_modify(|state| state.become_server(LocalServerRole::Stopping));
@@ -55,7 +55,7 @@ impl PgBouncers {
             match paused {
                 Ok(true) => tracing::info!("clients of PgBouncer at {address} wait for the next primary"),
                 Ok(false) => open.push(address.to_string()),
-                Err(error) => not_paused(&address, &error),
+                Err(error) => warn_not_paused(&address, &error),
             }
         }
         match open.as_slice() {
@@ -72,7 +72,7 @@ impl PgBouncers {
     }
 }
 
-fn not_paused(address: &Address, error: &ConsoleError) {
+fn warn_not_paused(address: &Address, error: &ConsoleError) {
     tracing::warn!("PgBouncer at {address} is not paused, so its clients get errors: {error}");
 }
 
@@ -87,7 +87,7 @@ async fn prepare(
         for_each_database("PAUSE", config)
     } else {
         // `PAUSE` would wait for the end of each session.
-        tracing::warn!("{}", about_sessions(address, &sessions));
+        tracing::warn!("{}", session_pooling_warning(address, &sessions));
         let others = config.databases.keys().filter(|name| !sessions.contains(name));
         others.map(|name| with_name("PAUSE", name)).collect()
     };
@@ -105,7 +105,7 @@ async fn prepare(
 }
 
 /// The warning about databases that cannot be paused.
-pub fn about_sessions(address: &Address, databases: &[String]) -> String {
+pub fn session_pooling_warning(address: &Address, databases: &[String]) -> String {
     format!(
         "PgBouncer at {address} has pool_mode = session for {}: a session cannot move to another server, so each switchover \
          disconnects its clients; set pool_mode = transaction if the application allows it",

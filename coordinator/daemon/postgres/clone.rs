@@ -13,12 +13,12 @@ use crate::postgres::conninfo::write_pgpass;
 use crate::postgres::controldata::ControlError;
 use crate::postgres::paths::outside_links;
 use crate::postgres::progress::{ClonePhase, CloneProgress};
-use crate::postgres::{CompleteDataDir, ConnectTarget, Conninfo, Paths, controldata, files, off_loop};
+use crate::postgres::{CompleteDataDir, ConnectTarget, Conninfo, Paths, controldata, files, run_blocking};
 
 /// Time limit for a clone. The job can be cancelled earlier; this only ends a program that hangs.
-const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Pause before the second attempt (P196).
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Why the clone failed.
 #[derive(Debug, thiserror::Error)]
@@ -70,10 +70,11 @@ pub async fn clone(
 ) -> Result<CompleteDataDir, CloneError> {
     let pgpass = paths.pgpass.clone();
     let source = order.source.clone();
-    let written = off_loop(move || write_pgpass(&pgpass, &[&source])).await.map_err(CloneError::Pgpass)?;
+    let written =
+        run_blocking(move || write_pgpass(&pgpass, &[&source])).await.map_err(CloneError::Pgpass)?;
     let info = Conninfo::to(&order.source, written.then_some(paths.pgpass.as_path()))
         .with("application_name", "matriarch clone")
-        .patient();
+        .with_long_timeouts();
     let mut program = Program::new(paths.program("pg_basebackup"))
         .arg("--pgdata")
         .arg(directory)
@@ -81,20 +82,20 @@ pub async fn clone(
         .args(["--wal-method=stream", "--progress", "--no-password", "--no-sync"])
         .arg(format!("--dbname={}", info.text(order.version)))
         .in_c_locale();
-    if !order.options.give("checkpoint") {
+    if !order.options.contains("checkpoint") {
         // A spread checkpoint could delay each clone by up to `checkpoint_timeout`.
         program = program.arg("--checkpoint=fast");
     }
     program = program.args(order.options.as_slice());
     if copy_once(program.clone(), progress).await.is_err() {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         copy_once(program, progress).await?;
     }
     progress.send_modify(|progress| progress.doing = ClonePhase::Verifying);
     verify(paths, directory, order).await?;
     progress.send_modify(|progress| progress.doing = ClonePhase::Syncing);
     let copied = directory.to_owned();
-    off_loop(move || {
+    run_blocking(move || {
         // Make the copy a standby at once, even if its control file is that of a primary.
         files::replace_if_changed(&copied.join("standby.signal"), b"", files::mode_for(&copied))?;
         let mut places = outside_links(&copied)?;
@@ -110,11 +111,11 @@ async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) ->
     progress.send_replace(CloneProgress::begin(ClonePhase::Source));
     let mut line = Vec::new();
     let output = program
-        .watch(DEADLINE, |piece| {
+        .watch(TIMEOUT, |piece| {
             for byte in piece {
                 if matches!(byte, b'\r' | b'\n') {
                     let known = *progress.borrow();
-                    if let Some(seen) = known.hear(&String::from_utf8_lossy(&line)) {
+                    if let Some(seen) = known.parse_line(&String::from_utf8_lossy(&line)) {
                         progress.send_replace(seen);
                     }
                     line.clear();
@@ -130,7 +131,7 @@ async fn copy_once(program: Program, progress: &watch::Sender<CloneProgress>) ->
 async fn verify(paths: &Paths, directory: &Path, order: &CloneOptions) -> Result<(), CloneError> {
     let has_manifest = {
         let manifest = directory.join("backup_manifest");
-        off_loop(move || Ok(manifest.exists())).await.unwrap_or_default()
+        run_blocking(move || Ok(manifest.exists())).await.unwrap_or_default()
     };
     if has_manifest {
         // Do not parse the WAL: it was just received, and parsing needs `pg_waldump`.
@@ -138,7 +139,7 @@ async fn verify(paths: &Paths, directory: &Path, order: &CloneOptions) -> Result
             .args(["--no-parse-wal", "--exit-on-error", "--quiet"])
             .arg(directory)
             .in_c_locale()
-            .succeed(DEADLINE)
+            .succeed(TIMEOUT)
             .await?;
     }
     let found = controldata::read_from(paths, directory).await?.system_id;

@@ -58,7 +58,7 @@ pub struct ChangedFiles {
 
 impl ChangedFiles {
     /// Returns true if a running server must reload its configuration.
-    pub fn any(self) -> bool {
+    pub fn needs_reload(self) -> bool {
         self.conf || self.hba || self.ident
     }
 }
@@ -136,13 +136,13 @@ pub fn command_line(parameters: &BTreeMap<String, String>) -> BTreeMap<String, S
 }
 
 /// Returns true if a standby needs at least the primary's value of this parameter.
-fn is_raised(name: &str) -> bool {
+fn must_match_primary(name: &str) -> bool {
     RAISED.contains(&name)
 }
 
 /// Raises parameters that must not be lower than on the primary (P147). Returns the raised ones:
 /// name → (wanted, used). They need a restart later to get the wanted values.
-pub fn raise(
+pub fn raise_to_primary(
     parameters: &mut BTreeMap<String, String>,
     limits: &BTreeMap<&'static str, i64>,
 ) -> BTreeMap<String, (i64, i64)> {
@@ -163,7 +163,7 @@ pub fn raise(
 /// Returns the recovery settings of a standby. `extra` is the operator's `recovery_conf`; recovery
 /// targets and the upstream in it are ignored, as in Patroni. Without `upstream` the standby does
 /// not stream.
-pub fn recovery(
+pub fn recovery_settings(
     upstream: Option<(&Conninfo, Option<&str>)>,
     extra: &BTreeMap<String, String>,
     version: u32,
@@ -178,7 +178,7 @@ pub fn recovery(
         .filter(|(name, _)| !ours(name) && RECOVERY_PARAMETERS.contains(&name.as_str()))
         .filter(|(name, _)| name != "promote_trigger_file" || !VersionFeature::NoTriggerFile.of(version))
         .collect();
-    settings.extend(targets());
+    settings.extend(empty_recovery_targets());
     if let Some((conninfo, slot)) = upstream {
         settings.insert("primary_conninfo".into(), conninfo.text(version));
         if let Some(slot) = slot {
@@ -190,7 +190,7 @@ pub fn recovery(
 
 /// Returns empty recovery targets, so that an included file cannot stop a standby early. A primary
 /// has them too, because removing them needs a restart.
-fn targets() -> BTreeMap<String, String> {
+fn empty_recovery_targets() -> BTreeMap<String, String> {
     let empty =
         ["", "_name", "_time", "_xid", "_lsn"].map(|name| (format!("recovery_target{name}"), String::new()));
     let mut targets = BTreeMap::from(empty);
@@ -199,8 +199,8 @@ fn targets() -> BTreeMap<String, String> {
 }
 
 /// Fails if another running server uses these configuration files.
-pub fn free(paths: &Paths) -> Result<(), ConfError> {
-    let Some(other) = inherited::owner(paths) else { return Ok(()) };
+pub fn check_unused(paths: &Paths) -> Result<(), ConfError> {
+    let Some(other) = inherited::other_server(paths) else { return Ok(()) };
     let why = format!(
         "a server runs in {} with these files: write another postgresql.config_dir, or postgresql.data_dir: {0} if that server is \
          meant",
@@ -213,14 +213,14 @@ pub fn free(paths: &Paths) -> Result<(), ConfError> {
 /// `postgresql.base.conf` (P144).
 pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
     // If the present values cannot be read, they must not be replaced.
-    let conf = &keeping(paths, conf).map_err(|why| ConfError { file: paths.conf(), why })?;
+    let conf = &with_kept_settings(paths, conf).map_err(|why| ConfError { file: paths.conf(), why })?;
     let at = |file: &Path| {
         let file = file.to_owned();
         move |why| ConfError { file, why }
     };
     paths::make(paths, &conf.parameters);
     let (main, base) = (paths.conf(), paths.base_conf());
-    free(paths)?;
+    check_unused(paths)?;
     if conf.custom_conf.is_none() && is_missing(&base).map_err(at(&base))? {
         if includes_base(paths) {
             restore_base(paths).map_err(at(&base))?;
@@ -241,7 +241,7 @@ pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
     if !conf.hba.is_empty() && !conf.parameters.contains_key("hba_file") {
         written.hba = write_lines(paths, &hba, &conf.hba).map_err(at(&hba))?;
     } else if !conf.parameters.contains_key("hba_file") {
-        written.hba = mend(paths, &hba).map_err(at(&hba))?;
+        written.hba = repair_hba(paths, &hba).map_err(at(&hba))?;
     }
     let ident = paths.ident();
     if !conf.ident.is_empty() && !conf.parameters.contains_key("ident_file") {
@@ -298,7 +298,7 @@ fn restore_base(paths: &Paths) -> io::Result<()> {
 }
 
 /// Adds the settings that keep their current value.
-fn keeping(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
+fn with_kept_settings(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
     let mut conf = conf.clone();
     if conf.kept.is_empty() && !conf.keeps_upstream {
         return Ok(conf);
@@ -321,7 +321,7 @@ fn keeping(paths: &Paths, conf: &Conf) -> io::Result<Conf> {
 }
 
 /// Like `write`, but in another thread, because a busy disk could block the main loop for seconds.
-pub async fn put(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
+pub async fn write_async(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
     let (of, wanted) = (paths.clone(), conf.clone());
     let written = tokio::task::spawn_blocking(move || write(&of, &wanted)).await;
     written.unwrap_or_else(|error| Err(ConfError { file: paths.conf(), why: io::Error::other(error) }))
@@ -334,7 +334,7 @@ fn write_lines(paths: &Paths, file: &Path, lines: &[String]) -> io::Result<bool>
 
 /// Restores our `pg_hba.conf` from the copy of the last start if it contains an invalid rule,
 /// because the server would not start with it.
-fn mend(paths: &Paths, file: &Path) -> io::Result<bool> {
+fn repair_hba(paths: &Paths, file: &Path) -> io::Result<bool> {
     let is_readable = |text: &str| text.lines().all(|line| config::hba::refusal(line).is_none());
     let Ok(text) = fs::read_to_string(file) else { return Ok(false) };
     if !text.starts_with(HEADER) || is_readable(&text) {
@@ -374,7 +374,7 @@ fn render(paths: &Paths, conf: &Conf) -> String {
         return text;
     }
     text.push_str(&format!("\n{RECOVERY_HEADER}\n"));
-    for (name, value) in conf.recovery.as_ref().unwrap_or(&targets()).iter().filter(legal) {
+    for (name, value) in conf.recovery.as_ref().unwrap_or(&empty_recovery_targets()).iter().filter(legal) {
         text.push_str(&format!("{name} = '{}'\n", escape(value)));
     }
     // A standby without an upstream keeps the default interval: the pause between two runs of
@@ -409,7 +409,7 @@ fn escape(value: &str) -> String {
 }
 
 /// Sets recovery settings for the next start of a restored backup, as a backup tool does.
-pub fn ask_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<(), ConfError> {
+pub fn set_recovery(paths: &Paths, wanted: &BTreeMap<String, String>) -> Result<(), ConfError> {
     let (auto, mode) = (paths.data_dir.join("postgresql.auto.conf"), files::mode_for(&paths.data_dir));
     let ask = || {
         clean_auto_conf(&auto, mode, false)?;
@@ -484,7 +484,7 @@ fn saved(paths: &Paths) -> [(PathBuf, PathBuf); 4] {
 pub fn save_copies(paths: &Paths) -> Result<(), ConfError> {
     for (file, copy) in saved(paths) {
         let foreign = file == paths.base_conf() || (file == paths.conf() && !is_ours(&file));
-        let read = if foreign { inherited::whole(&file) } else { fs::read(&file) };
+        let read = if foreign { inherited::with_includes(&file) } else { fs::read(&file) };
         let save = || match read {
             Ok(content) => {
                 files::replace_if_changed(&copy, &content, files::mode_for(&paths.data_dir)).map(drop)
@@ -503,7 +503,7 @@ fn is_ours(file: &Path) -> bool {
 
 /// Returns the configuration of the last successful start, if it differs from this one. On a
 /// standby, parameters that depend on the primary keep their current value.
-pub fn former(paths: &Paths, conf: &Conf) -> Option<Conf> {
+pub fn last_working(paths: &Paths, conf: &Conf) -> Option<Conf> {
     let [(_, main), _, (hba, hba_copy), (ident, ident_copy)] = saved(paths);
     let text = fs::read_to_string(main).ok().filter(|text| text.starts_with(HEADER))?;
     let ours = text.lines().take_while(|line| *line != RECOVERY_HEADER);
@@ -518,7 +518,9 @@ pub fn former(paths: &Paths, conf: &Conf) -> Option<Conf> {
     let present = conf.parameters.iter();
     parameters.extend(
         present
-            .filter(|(name, _)| *name == STANDBY_NAMES || (conf.recovery.is_some() && is_raised(name)))
+            .filter(|(name, _)| {
+                *name == STANDBY_NAMES || (conf.recovery.is_some() && must_match_primary(name))
+            })
             .map(|(name, value)| (name.clone(), value.clone())),
     );
     let lines = |file: &Path, copy: &Path, wanted: &[String]| {

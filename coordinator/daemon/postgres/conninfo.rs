@@ -102,12 +102,12 @@ impl Conninfo {
     }
 
     /// Uses the longer timeouts of clones and rewinds: a network outage may last up to a minute.
-    pub fn patient(self) -> Self {
-        self.within(PATIENT)
+    pub fn with_long_timeouts(self) -> Self {
+        self.with_timeouts(PATIENT)
     }
 
     /// Adds timeouts, unless the login sets them.
-    fn within(mut self, limits: [(&str, &str); 4]) -> Self {
+    fn with_timeouts(mut self, limits: [(&str, &str); 4]) -> Self {
         for (word, value) in limits {
             self.0.entry(word.to_owned()).or_insert_with(|| value.to_owned());
         }
@@ -122,7 +122,7 @@ impl Conninfo {
         passfile: Option<&Path>,
         krbsrvname: Option<&str>,
     ) -> Self {
-        let mut info = Self::to(target, passfile).with("application_name", name).within(IMPATIENT);
+        let mut info = Self::to(target, passfile).with("application_name", name).with_timeouts(IMPATIENT);
         for (word, value) in [
             ("sslmode", "prefer"),
             ("gssencmode", "prefer"),

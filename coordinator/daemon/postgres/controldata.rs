@@ -12,7 +12,7 @@ use crate::os::program::{CommandError, Program};
 use crate::postgres::Paths;
 
 /// Time limit for `pg_controldata`.
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the control file could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +111,7 @@ impl ControlFile {
     }
 
     /// Returns the minimum position up to which WAL must be replayed, and its timeline.
-    pub fn reached(&self) -> (Timeline, Lsn) {
+    pub fn minimum_replay_end(&self) -> (Timeline, Lsn) {
         match self.min_recovery {
             Lsn(0) => (self.timeline, self.checkpoint),
             least => (self.min_recovery_timeline, least),
@@ -136,7 +136,7 @@ pub async fn read(paths: &Paths) -> Result<ControlFile, ControlError> {
 /// Reads the control file of another directory, such as an unfinished clone.
 pub async fn read_from(paths: &Paths, data_dir: &Path) -> Result<ControlFile, ControlError> {
     let program = Program::new(paths.program("pg_controldata")).arg("-D").arg(data_dir).in_c_locale();
-    parse(&program.succeed(DEADLINE).await?.text())
+    parse(&program.succeed(TIMEOUT).await?.text())
 }
 
 fn parse(text: &str) -> Result<ControlFile, ControlError> {

@@ -70,7 +70,7 @@ fn put_beside(path: &Path, content: &[u8], mode: u32) -> io::Result<(File, PathB
         if error.kind() != io::ErrorKind::AlreadyExists {
             return Err(error);
         }
-        let chance = api::identity::chance().ok_or(error)?;
+        let chance = api::identity::random().ok_or(error)?;
         at = temporary(path, &format!(".{chance:032x}"));
         make(&at)
     });
@@ -95,7 +95,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Limits the size of a log: keeps the last `limit` bytes as `<log>.1` and empties the file.
 /// Programs can continue to append. A line that is written at the same moment may be lost.
-pub fn cut(log: &Path, limit: u64) -> io::Result<()> {
+pub fn rotate_log(log: &Path, limit: u64) -> io::Result<()> {
     let length = fs::metadata(log).map_or(0, |meta| meta.len());
     if length <= limit {
         return Ok(());
@@ -175,9 +175,9 @@ mod tests {
         let (log, older) = (dir.path().join("data.log"), dir.path().join("data.log.1"));
         let mut server = fs::OpenOptions::new().create(true).append(true).open(&log).unwrap();
         server.write_all(b"first\nsecond\n").unwrap();
-        cut(&log, 20).unwrap();
+        rotate_log(&log, 20).unwrap();
         assert!(!older.exists());
-        cut(&log, 7).unwrap();
+        rotate_log(&log, 7).unwrap();
         server.write_all(b"third\n").unwrap();
         assert_eq!(fs::read_to_string(&older).unwrap(), "second\n");
         assert_eq!(fs::read_to_string(&log).unwrap(), "third\n");

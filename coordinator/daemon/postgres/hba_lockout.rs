@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::postgres::conf::Conf;
 use crate::postgres::paths::CLOSED_HBA;
-use crate::postgres::{Paths, files, off_loop};
+use crate::postgres::{Paths, files, run_blocking};
 
 /// Why a server cannot be started without clients.
 #[derive(Debug, thiserror::Error)]
@@ -46,24 +46,24 @@ pub struct AllowedRoles {
 }
 
 /// Writes the restricted file for a server with this configuration, and returns its path.
-pub async fn put(paths: &Paths, conf: &Conf, kept: &AllowedRoles) -> Result<PathBuf, LockoutError> {
+pub async fn write(paths: &Paths, conf: &Conf, kept: &AllowedRoles) -> Result<PathBuf, LockoutError> {
     let open = match conf.parameters.get("hba_file") {
         Some(file) => paths.config_dir().join(file),
         None => paths.hba(),
     };
     let closed = paths.closed_hba();
     let from = open.clone();
-    let text = off_loop(move || std::fs::read_to_string(from)).await;
+    let text = run_blocking(move || std::fs::read_to_string(from)).await;
     let text = text.map_err(|source| LockoutError::File { file: open.clone(), source })?;
-    let text = close(&text, kept).map_err(|role| LockoutError::NoLineForRole { file: open, role })?;
+    let text = restrict(&text, kept).map_err(|role| LockoutError::NoLineForRole { file: open, role })?;
     let (file, mode) = (closed.clone(), files::mode_for(&paths.data_dir));
-    let written = off_loop(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
+    let written = run_blocking(move || files::replace_if_changed(&file, text.as_bytes(), mode)).await;
     written.map_err(|source| LockoutError::File { file: closed.clone(), source })?;
     Ok(closed)
 }
 
 /// Returns true if this is the path of a restricted file.
-pub fn is(hba_file: &str) -> bool {
+pub fn is_lockout_file(hba_file: &str) -> bool {
     hba_file.ends_with(CLOSED_HBA)
 }
 
@@ -71,7 +71,7 @@ const HEADER: &str = "# Made by matriarch at a start that lets no clients in yet
                       # Postgres is started again without this file when what clients may read is on a standby too.\n";
 
 /// Returns the restricted text for this `pg_hba.conf`, or the role that would have no access.
-fn close(open: &str, kept: &AllowedRoles) -> Result<String, String> {
+fn restrict(open: &str, kept: &AllowedRoles) -> Result<String, String> {
     let mut text = String::from(HEADER);
     let (mut superuser, mut replication) = (false, false);
     for line in logical_lines(open) {
@@ -85,7 +85,7 @@ fn close(open: &str, kept: &AllowedRoles) -> Result<String, String> {
             text.push_str(&format!("{line}\n"));
             continue;
         }
-        let (before, between, after) = rule.around(&line);
+        let (before, between, after) = rule.split_rule(&line);
         if rule.streams {
             replication = true;
             let users = line.get(rule.user.start..rule.user.end).unwrap_or_default();
@@ -146,7 +146,7 @@ impl HbaRule {
         let mut words = fields.into_iter();
         let (kind, database, user) = (words.next()?, words.next()?, words.next()?);
         let rest: Vec<HbaField> = words.collect();
-        let kind = kind.only()?;
+        let kind = kind.single_word()?;
         let methods = match kind {
             "local" => rest.get(..1)?,
             "host" | "hostssl" | "hostnossl" | "hostgssenc" | "hostnogssenc" => {
@@ -154,14 +154,14 @@ impl HbaRule {
             }
             _ => return None,
         };
-        let rejects = methods.iter().any(|method| method.only() == Some("reject"));
+        let rejects = methods.iter().any(|method| method.single_word() == Some("reject"));
         // Postgres would look for an included file beside the new file.
         if database.words.iter().any(|word| word.starts('@'))
             || (rejects && user.words.iter().any(|word| word.starts('@')))
         {
             return None;
         }
-        let for_streaming = |word: &HbaToken| word.is("replication");
+        let for_streaming = |word: &HbaToken| word.is_lockout_file("replication");
         let streams =
             database.words.iter().any(for_streaming) && !user.words.iter().any(|word| word.starts('@'));
         let queries = !database.words.iter().all(for_streaming);
@@ -169,7 +169,7 @@ impl HbaRule {
     }
 
     /// Returns the text before the databases, between them and the users, and after the users.
-    fn around<'a>(&self, line: &'a str) -> (&'a str, &'a str, &'a str) {
+    fn split_rule<'a>(&self, line: &'a str) -> (&'a str, &'a str, &'a str) {
         let part = |from: usize, to: usize| line.get(from..to).unwrap_or_default();
         (
             part(0, self.database.start),
@@ -182,7 +182,10 @@ impl HbaRule {
     fn admits<'a>(&self, kept: &'a AllowedRoles) -> Vec<&'a str> {
         let names = std::iter::once(&kept.superuser).chain(&kept.rewind);
         let listed = |name: &&String| {
-            self.user.words.iter().any(|word| word.is("all") || (word.is_name() && word.text == **name))
+            self.user
+                .words
+                .iter()
+                .any(|word| word.is_lockout_file("all") || (word.is_name() && word.text == **name))
         };
         names.filter(listed).map(String::as_str).collect()
     }
@@ -198,7 +201,7 @@ struct HbaField {
 
 impl HbaField {
     /// Returns the text of a field with only one word.
-    fn only(&self) -> Option<&str> {
+    fn single_word(&self) -> Option<&str> {
         match self.words.as_slice() {
             [word] => Some(&word.text),
             _ => None,
@@ -214,7 +217,7 @@ struct HbaToken {
 }
 
 impl HbaToken {
-    fn is(&self, keyword: &str) -> bool {
+    fn is_lockout_file(&self, keyword: &str) -> bool {
         !self.quoted && self.text == keyword
     }
 
@@ -287,7 +290,7 @@ mod tests {
 
     /// Returns the lines of the restricted file without its header.
     fn closed(open: &str) -> Vec<String> {
-        let text = close(open, &kept()).unwrap();
+        let text = restrict(open, &kept()).unwrap();
         text.strip_prefix(HEADER).unwrap().lines().map(str::to_owned).collect()
     }
 
@@ -377,13 +380,13 @@ mod tests {
         );
         assert_eq!(one("host all \\\npostgres all md5#x"), ["host all \"postgres\" all md5#x"]);
         let named = AllowedRoles { superuser: "a\"b c".into(), rewind: None };
-        let text = close("local all \"a\"\"b c\" peer\nlocal replication all peer", &named).unwrap();
+        let text = restrict("local all \"a\"\"b c\" peer\nlocal replication all peer", &named).unwrap();
         assert!(text.contains("\nlocal all \"a\"\"b c\" peer\n"), "{text}");
     }
 
     #[test]
     fn a_file_without_a_line_for_the_daemon_or_for_standbys_is_refused() {
-        let missing = |open: &str| close(open, &kept()).unwrap_err();
+        let missing = |open: &str| restrict(open, &kept()).unwrap_err();
         assert!(missing("include all.conf").starts_with("postgres "));
         assert!(missing("local all +admins peer\nlocal replication all peer").starts_with("postgres "));
         assert!(missing("local all rewinder peer\nlocal replication all peer").starts_with("postgres "));

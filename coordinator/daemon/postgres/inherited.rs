@@ -17,7 +17,7 @@ const NOT_HERE: &str = "# matriarch: not here: ";
 
 /// Returns a configuration file with the text of all included files, because these may be missing
 /// on another host.
-pub fn whole(file: &Path) -> io::Result<Vec<u8>> {
+pub fn with_includes(file: &Path) -> io::Result<Vec<u8>> {
     Ok(included(file, &fs::read(file)?, DEPTH))
 }
 
@@ -74,9 +74,9 @@ pub fn lacks_files(file: &Path) -> bool {
 
 /// Returns the data directory of another running server that uses these files. They must not be
 /// changed.
-pub fn owner(paths: &Paths) -> Option<PathBuf> {
+pub fn other_server(paths: &Paths) -> Option<PathBuf> {
     let text = [paths.base_conf(), paths.conf()].iter().find_map(|file| fs::read(file).ok())?;
-    let other = elsewhere(paths, &String::from_utf8_lossy(&text))?;
+    let other = foreign_data_dir(paths, &String::from_utf8_lossy(&text))?;
     let server = PidFile::read(&other.join("postmaster.pid"))?;
     // A copy of the files may also contain that path. Changing the copy does no harm.
     let options = fs::read_to_string(other.join("postmaster.opts")).ok()?;
@@ -86,7 +86,7 @@ pub fn owner(paths: &Paths) -> Option<PathBuf> {
 }
 
 /// Returns the data directory in a configuration, if it is not that of this node.
-fn elsewhere(paths: &Paths, text: &str) -> Option<PathBuf> {
+fn foreign_data_dir(paths: &Paths, text: &str) -> Option<PathBuf> {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let mut named = text.lines().filter_map(setting).filter(|(name, _)| name == "data_directory");
     // The last line counts, as in Postgres.
@@ -104,7 +104,7 @@ pub fn disable_foreign_paths(paths: &Paths) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    let Some(other) = elsewhere(paths, &String::from_utf8_lossy(&text)) else { return Ok(()) };
+    let Some(other) = foreign_data_dir(paths, &String::from_utf8_lossy(&text)) else { return Ok(()) };
     tracing::warn!(
         "{} names data_directory {}, which is not this node's: the line is taken out, and the server runs in {}",
         base.display(),
@@ -176,7 +176,7 @@ mod tests {
         file("conf.d/1.conf.old", "work_mem = '9MB'\n");
         file("deep.conf", "jit = off\n");
         file("main.conf", "port = 1\ninclude_dir = 'conf.d' # all\ninclude 'gone.conf'\nport = 2");
-        let whole = whole(&dir.path().join("main.conf")).unwrap();
+        let whole = with_includes(&dir.path().join("main.conf")).unwrap();
         let whole = String::from_utf8(whole).unwrap();
         let lines: Vec<&str> = whole.lines().filter(|line| !line.is_empty()).collect();
         assert_eq!(lines, ["port = 1", "jit = off", "work_mem = '2MB'", "include 'gone.conf'", "port = 2"]);
@@ -196,8 +196,8 @@ mod tests {
         let options = format!("postgres \"-c\" \"config_file={}/postgresql.conf\"\n", at("etc").display());
         fs::write(at("theirs/postmaster.opts"), options).unwrap();
         let copied = Paths::new(at("data"));
-        assert_eq!(owner(&copied), None);
-        assert_eq!(owner(&Paths { config_dir: Some(at("etc")), ..copied }), Some(at("theirs")));
+        assert_eq!(other_server(&copied), None);
+        assert_eq!(other_server(&Paths { config_dir: Some(at("etc")), ..copied }), Some(at("theirs")));
     }
 
     #[test]

@@ -9,10 +9,10 @@ use config::{Secret, ToolArguments};
 
 use crate::os::program::{CommandError, Program};
 use crate::postgres::query::{PostgresSession, QueryError};
-use crate::postgres::{CompleteDataDir, Paths, PostgresLogin, files, off_loop};
+use crate::postgres::{CompleteDataDir, Paths, PostgresLogin, files, run_blocking};
 
 /// Time limit for `initdb`.
-const DEADLINE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why no cluster was created.
 #[derive(Debug, thiserror::Error)]
@@ -56,9 +56,9 @@ pub async fn initdb(
         program = program.arg(format!("--pwfile={}", password_file.display()));
     }
     let _remove = RemoveFile(&password_file);
-    program.succeed(DEADLINE).await?;
+    program.succeed(TIMEOUT).await?;
     let made = directory.to_owned();
-    off_loop(move || files::sync_file_systems(&[made])).await.map_err(InitdbError::Sync)?;
+    run_blocking(move || files::sync_file_systems(&[made])).await.map_err(InitdbError::Sync)?;
     Ok(CompleteDataDir { directory: directory.to_owned() })
 }
 
@@ -91,7 +91,7 @@ const SILENCE: [&str; 5] = [
 
 /// Creates a role, or changes it if it exists. `attributes` are words such as `SUPERUSER`; `LOGIN`
 /// is added.
-pub async fn ensure(
+pub async fn create_or_alter_role(
     session: &PostgresSession,
     name: &str,
     password: Option<&Secret>,

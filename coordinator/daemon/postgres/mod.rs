@@ -47,7 +47,7 @@ impl CompleteDataDir {
 
 /// Runs file operations in another thread. If the disk hangs, the main loop must still be able to
 /// release the lease (F108).
-pub async fn off_loop<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?

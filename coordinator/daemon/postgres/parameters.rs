@@ -12,7 +12,7 @@ use crate::postgres::Paths;
 use crate::postgres::query::{PostgresSession, QueryError};
 
 /// Time limit for the server's program.
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The type and range of a parameter.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,7 +30,7 @@ impl ParameterCatalog {
     /// Reads them from the installed server.
     pub async fn read(paths: &Paths) -> Result<Self, CommandError> {
         let program = Program::new(paths.program("postgres")).arg("--describe-config").in_c_locale();
-        Ok(Self::parse(&program.succeed(DEADLINE).await?.text()))
+        Ok(Self::parse(&program.succeed(TIMEOUT).await?.text()))
     }
 
     fn parse(text: &str) -> Self {
@@ -52,7 +52,7 @@ impl ParameterCatalog {
     ///
     /// The installed server checks the values without any configuration file. Names with a dot
     /// belong to extensions and are accepted.
-    pub async fn fit(
+    pub async fn make_valid(
         &self,
         paths: &Paths,
         parameters: &mut BTreeMap<String, String>,
@@ -60,13 +60,13 @@ impl ParameterCatalog {
         let mut changes = Vec::new();
         // The server reports one error at a time. Each needs one or two more rounds.
         for _ in 0..=2 * parameters.len() {
-            let Some(complaint) = complaint(paths, parameters).await? else { break };
+            let Some(complaint) = first_error(paths, parameters).await? else { break };
             let Some((name, value)) = parameters.iter().find(|(name, _)| complaint.names(name)) else {
                 changes.push(format!("Postgres does not take its parameters as they are: {}", complaint.0));
                 break;
             };
             let (name, value) = (name.clone(), value.clone());
-            match self.near(&name, &value, &complaint).filter(|near| *near != value) {
+            match self.nearest_valid(&name, &value, &complaint).filter(|near| *near != value) {
                 Some(near) => {
                     changes.push(format!(
                         "{name} cannot be {value} in this version of Postgres; {near} is used"
@@ -88,7 +88,7 @@ impl ParameterCatalog {
     }
 
     /// Returns the nearest valid value, if the value is a number out of range.
-    fn near(&self, name: &str, value: &str, complaint: &ConfigErrorMessage) -> Option<String> {
+    fn nearest_valid(&self, name: &str, value: &str, complaint: &ConfigErrorMessage) -> Option<String> {
         let rule = self.0.get(name).filter(|rule| rule.is_number)?;
         let outside = complaint.0.split_once(" is outside the valid range");
         let number = match outside {
@@ -131,7 +131,7 @@ fn spoken<'a>(line: &'a str, marks: &[&str]) -> Option<&'a str> {
 const PLACES: [&str; 4] = ["config_file", "data_directory", "hba_file", "ident_file"];
 
 /// Returns the first error that the server finds in these values.
-async fn complaint(
+async fn first_error(
     paths: &Paths,
     parameters: &BTreeMap<String, String>,
 ) -> Result<Option<ConfigErrorMessage>, CommandError> {
@@ -145,7 +145,7 @@ async fn complaint(
         .args(["-C", "port", "-D", "/dev/null/none"])
         .args(values.iter().flat_map(|value| ["-c", value.as_str()]))
         .in_c_locale();
-    let answer = ask.run(DEADLINE).await?;
+    let answer = ask.run(TIMEOUT).await?;
     Ok(ConfigErrorMessage::read(&answer.errors()))
 }
 
@@ -292,7 +292,7 @@ fn shown_name(written: &str, version: u32) -> String {
 ///
 /// # Errors
 /// Fails if the program is missing or its output is unexpected.
-pub async fn of_programs(paths: &Paths) -> anyhow::Result<u32> {
+pub async fn installed_version(paths: &Paths) -> anyhow::Result<u32> {
     let program = paths.program("postgres");
     let output =
         Program::new(&program).arg("--version").succeed(Duration::from_secs(5)).await.with_context(|| {
@@ -338,7 +338,7 @@ mod tests {
         let catalog = ParameterCatalog::parse(DESCRIBED);
         let near = |name: &str, value: &str, said: &str| {
             let said = format!("2026-12-18 03:00:42.543 GMT [1251] FATAL:  {said}\n");
-            catalog.near(name, value, &ConfigErrorMessage::read(&said).unwrap())
+            catalog.nearest_valid(name, value, &ConfigErrorMessage::read(&said).unwrap())
         };
         let low = "0 s is outside the valid range for parameter \"autovacuum_naptime\" (1 .. 2147483)";
         assert_eq!(near("autovacuum_naptime", "0", low).as_deref(), Some("1"));

@@ -234,7 +234,7 @@ const PLACES: [&str; 13] = [
 ];
 
 /// Returns true for a socket, a named pipe, or a small lock or PID file.
-pub fn is_one(entry: &DirEntry) -> bool {
+pub fn is_runtime_file(entry: &DirEntry) -> bool {
     let Ok(kind) = entry.file_type() else { return false };
     let name = entry.file_name();
     let names_process = [".lock", ".pid"].iter().any(|end| name.to_string_lossy().ends_with(end));
@@ -290,7 +290,7 @@ fn holds_number(path: &Path) -> bool {
 
 /// Returns the names in the data directory that the server's parameters use, such as that of
 /// `log_directory`.
-pub fn named(data_dir: &Path, parameters: &BTreeMap<String, String>) -> Vec<OsString> {
+pub fn names_in_parameters(data_dir: &Path, parameters: &BTreeMap<String, String>) -> Vec<OsString> {
     let values = PLACES.iter().filter_map(|name| parameters.get(*name)).flat_map(|value| value.split(','));
     let paths = values.map(|value| data_dir.join(value.trim().trim_matches('"')));
     let tops = paths.filter_map(|path| {
@@ -338,7 +338,7 @@ pub fn links(data_dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
 pub const NOTE: &str = ".used-by";
 
 /// Returns the data directories that use this place or have used it.
-pub fn users(place: &Path) -> Vec<PathBuf> {
+pub fn data_dirs_using(place: &Path) -> Vec<PathBuf> {
     let text = fs::read_to_string(beside(place, NOTE)).unwrap_or_default();
     text.lines().map(PathBuf::from).collect()
 }
@@ -347,7 +347,7 @@ pub fn users(place: &Path) -> Vec<PathBuf> {
 /// moved.
 pub fn note_places(paths: &Paths) {
     for place in outside_links(&paths.data_dir).unwrap_or_default() {
-        let mut users = users(&place);
+        let mut users = data_dirs_using(&place);
         if users.contains(&paths.data_dir) {
             continue;
         }
@@ -488,7 +488,7 @@ mod runtime_files_tests {
         let entries = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
         assert!(special_file(dir.path()).is_some_and(|name| name.starts_with(".s.") || name == "pipe"));
         let mut data: Vec<_> =
-            entries.filter(|entry| !is_one(entry)).map(|entry| entry.file_name()).collect();
+            entries.filter(|entry| !is_runtime_file(entry)).map(|entry| entry.file_name()).collect();
         data.sort();
         assert_eq!(data, ["folder.lock", "large.pid", "letter", "rows.lock"]);
     }
@@ -518,7 +518,7 @@ mod runtime_files_tests {
             ("ssl_key_file", "/etc/ssl/key"),
         ];
         let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let found = named(Path::new("/srv/pg"), &BTreeMap::from(parameters));
+        let found = names_in_parameters(Path::new("/srv/pg"), &BTreeMap::from(parameters));
         assert_eq!(found, ["messages", "run", "@abstract", "server"]);
     }
 }

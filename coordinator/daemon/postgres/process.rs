@@ -74,7 +74,7 @@ impl Postmaster {
     }
 
     /// Returns the speed of its crash recovery, if it was measured.
-    pub fn recovered(&self) -> Option<ReplayRate> {
+    pub fn recovery_rate(&self) -> Option<ReplayRate> {
         self.recovered.get().copied()
     }
 
@@ -86,7 +86,7 @@ impl Postmaster {
     #[cfg(test)]
     /// Returns its start time, in clock ticks since boot. Together with the PID it identifies the
     /// process.
-    pub fn started(&self) -> u64 {
+    pub fn start_ticks(&self) -> u64 {
         self.started
     }
 
@@ -132,7 +132,7 @@ pub enum FoundProcesses {
     Nothing(Stopped),
 }
 
-fn look(paths: &Paths, led_before: &BTreeSet<u32>) -> Result<ProcessScan, ProcessError> {
+fn scan(paths: &Paths, led_before: &BTreeSet<u32>) -> Result<ProcessScan, ProcessError> {
     ProcessScan::of(
         &DataDirIdentity::of(&paths.data_dir, paths.server_name()),
         DirectoryMatch::Identity,
@@ -151,7 +151,7 @@ fn postmaster(scan: &ProcessScan, paths: &Paths) -> Option<u32> {
 /// be a Postgres server of our user in this directory. The start time in the file is ignored,
 /// because the clock may have changed.
 pub fn find(paths: &Paths) -> Result<FoundProcesses, ProcessError> {
-    let scan = look(paths, &BTreeSet::new())?;
+    let scan = scan(paths, &BTreeSet::new())?;
     if let Some(pid) = postmaster(&scan, paths) {
         match Postmaster::open(pid) {
             Ok(postmaster) if scan.is_same(pid, postmaster.started) => {
@@ -174,7 +174,7 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     let mut sessions = BTreeSet::new();
     let last = tokio::time::timeout(deadline, async {
         loop {
-            let scan = look(paths, &sessions)?;
+            let scan = scan(paths, &sessions)?;
             sessions.extend(scan.members.iter().copied());
             if scan.members.is_empty() {
                 return Ok(Stopped { data_dir: paths.data_dir.clone(), seen: scan.seen });
@@ -191,7 +191,7 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
     match last.await {
         Ok(result) => result,
         Err(_) => {
-            Err(ProcessError::Alive { pids: look(paths, &BTreeSet::new())?.members.into_iter().collect() })
+            Err(ProcessError::Alive { pids: scan(paths, &BTreeSet::new())?.members.into_iter().collect() })
         }
     }
 }
@@ -199,7 +199,7 @@ pub async fn kill_all(paths: &Paths, deadline: Duration) -> Result<Stopped, Proc
 /// Kills the programs that a shell of the instance has started, if its command contains this word.
 /// The shell goes on, so it decides which status Postgres sees.
 pub fn kill_programs_of_shell(paths: &Paths, word: &str) -> Result<(), ProcessError> {
-    let scan = look(paths, &BTreeSet::new())?;
+    let scan = scan(paths, &BTreeSet::new())?;
     let has_word = |pid: &u32| {
         fs::read(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| String::from_utf8_lossy(&line).contains(word))
@@ -239,7 +239,7 @@ fn kill(scan: &ProcessScan, pid: u32) -> Result<Option<Pidfd>, ProcessError> {
 pub fn stranger_in_pid_file(paths: &Paths) -> Option<u32> {
     let pid = PidFile::read(&paths.pid_file())?.pid;
     let exists = Path::new("/proc").join(pid.to_string()).exists();
-    let ours = look(paths, &BTreeSet::new()).is_ok_and(|scan| scan.members.contains(&pid));
+    let ours = scan(paths, &BTreeSet::new()).is_ok_and(|scan| scan.members.contains(&pid));
     (exists && !ours).then_some(pid)
 }
 

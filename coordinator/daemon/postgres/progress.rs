@@ -10,8 +10,8 @@ use dcs::{Lsn, Moment};
 
 use crate::postgres::controldata::DbState;
 use crate::postgres::process::PidFile;
-use crate::postgres::start_stop::LINGER;
-use crate::postgres::{Paths, controldata, off_loop};
+use crate::postgres::start_stop::STANDBY_WAIT_TIMEOUT;
+use crate::postgres::{Paths, controldata, run_blocking};
 
 /// Progress of a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -55,7 +55,7 @@ impl CloneProgress {
     }
 
     /// Parses the next line of `pg_basebackup`. Returns `None` for other lines.
-    pub fn hear(self, line: &str) -> Option<Self> {
+    pub fn parse_line(self, line: &str) -> Option<Self> {
         let at = Moment::now();
         if line.contains("waiting for checkpoint") {
             return Some(Self { doing: ClonePhase::Checkpoint, at, ..self });
@@ -150,7 +150,7 @@ impl ReplayRate {
 const STIR: u64 = 5;
 /// A client process that exists longer than this is a real session. A new client only gets an error
 /// and ends.
-const MOMENT: Duration = Duration::from_millis(200);
+const MIN_SESSION_AGE: Duration = Duration::from_millis(200);
 /// Titles of processes that remain after the clients are gone.
 const LAST: [&str; 6] = ["checkpointer", "archiver", "walsender", "logger", "stats collector", "io worker"];
 
@@ -193,7 +193,7 @@ impl ShutdownTimeout {
         loop {
             tokio::time::sleep(span).await;
             let now = stage(paths).await;
-            if !gets_on(before, now) {
+            if !has_progressed(before, now) {
                 return;
             }
             before = now;
@@ -202,7 +202,7 @@ impl ShutdownTimeout {
 }
 
 /// Returns true if the shutdown made progress between two checks.
-fn gets_on(before: ShutdownPhase, now: ShutdownPhase) -> bool {
+fn has_progressed(before: ShutdownPhase, now: ShutdownPhase) -> bool {
     match (before, now) {
         (_, ShutdownPhase::Clients) | (ShutdownPhase::Rest, _) => false,
         (ShutdownPhase::Checkpoint(before), ShutdownPhase::Checkpoint(now)) => now >= before + STIR,
@@ -213,7 +213,7 @@ fn gets_on(before: ShutdownPhase, now: ShutdownPhase) -> bool {
 async fn stage(paths: &Paths) -> ShutdownPhase {
     let told = || {
         let paths = paths.clone();
-        off_loop(move || Ok(last_stage(&paths)))
+        run_blocking(move || Ok(last_stage(&paths)))
     };
     // Check twice: a process that ends quickly is a new client that was refused.
     if let Ok((true, stage)) = told().await {
@@ -221,11 +221,13 @@ async fn stage(paths: &Paths) -> ShutdownPhase {
     }
     let others = || {
         let paths = paths.clone();
-        off_loop(move || children(&paths).map(|pids| pids.into_iter().filter(|pid| !is_last(*pid)).collect()))
+        run_blocking(move || {
+            children(&paths).map(|pids| pids.into_iter().filter(|pid| !is_last(*pid)).collect())
+        })
     };
     let first: Vec<u32> = others().await.unwrap_or_default();
     if !first.is_empty() {
-        tokio::time::sleep(MOMENT).await;
+        tokio::time::sleep(MIN_SESSION_AGE).await;
         let second: Vec<u32> = others().await.unwrap_or_default();
         if first.iter().any(|pid| second.contains(pid)) {
             return ShutdownPhase::Clients;
@@ -239,8 +241,8 @@ async fn stage(paths: &Paths) -> ShutdownPhase {
 fn last_stage(paths: &Paths) -> (bool, ShutdownPhase) {
     let state = controldata::head(&paths.data_dir).map(|head| head.state);
     let checkpoint = || {
-        let checkpointer = children(paths).ok()?.into_iter().find(|pid| is_called(*pid, "checkpointer"));
-        checkpointer.map(|pid| ShutdownPhase::Checkpoint(ticks(pid)))
+        let checkpointer = children(paths).ok()?.into_iter().find(|pid| has_title(*pid, "checkpointer"));
+        checkpointer.map(|pid| ShutdownPhase::Checkpoint(cpu_ticks(pid)))
     };
     match state {
         Some(DbState::ShutDown | DbState::ShutDownInRecovery) => (true, ShutdownPhase::Rest),
@@ -250,7 +252,7 @@ fn last_stage(paths: &Paths) -> (bool, ShutdownPhase) {
 
 /// Returns the CPU time of a process: fields 14 and 15 in `man 5 proc`. They follow the name, which
 /// may contain any character.
-fn ticks(pid: u32) -> u64 {
+fn cpu_ticks(pid: u32) -> u64 {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = line.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<u64>().ok()).sum()
@@ -264,12 +266,12 @@ fn children(paths: &Paths) -> io::Result<Vec<u32>> {
 }
 
 fn is_last(pid: u32) -> bool {
-    LAST.iter().any(|part| is_called(pid, part))
+    LAST.iter().any(|part| has_title(pid, part))
 }
 
 /// Returns true if the title of a process contains this part, such as `postgres: checkpointer`.
 /// `cluster_name` may be before it.
-fn is_called(pid: u32, part: &str) -> bool {
+fn has_title(pid: u32, part: &str) -> bool {
     let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&title).contains(&format!(": {part}"))
 }
@@ -283,23 +285,23 @@ pub fn waits_for_standbys(paths: &Paths) -> bool {
         let status = fs::read_dir(paths.wal().join("archive_status"))?;
         Ok(status.flatten().any(|file| file.path().extension().is_some_and(|end| end == "ready")))
     };
-    down && (!unarchived().unwrap_or(true) || !archives(paths))
+    down && (!unarchived().unwrap_or(true) || !is_archiver_running(paths))
 }
 
 /// Returns true if the archiver still runs. It ends after some failed attempts. If the processes
 /// cannot be read, returns true.
-fn archives(paths: &Paths) -> bool {
-    children(paths).map_or(true, |children| children.into_iter().any(|pid| is_called(pid, "archiver")))
+fn is_archiver_running(paths: &Paths) -> bool {
+    children(paths).map_or(true, |children| children.into_iter().any(|pid| has_title(pid, "archiver")))
 }
 
 /// Returns when the server has only waited for its standbys for the time `LINGER`.
-pub(super) async fn lingers(paths: &Paths) {
-    let mut quick_check = tokio::time::interval(LINGER / 4);
+pub(super) async fn wait_for_standby_timeout(paths: &Paths) {
+    let mut quick_check = tokio::time::interval(STANDBY_WAIT_TIMEOUT / 4);
     let mut since = None;
-    while since.is_none_or(|since| Moment::now().since(since) < LINGER) {
+    while since.is_none_or(|since| Moment::now().since(since) < STANDBY_WAIT_TIMEOUT) {
         quick_check.tick().await;
         let paths = paths.clone();
-        let down = off_loop(move || Ok(waits_for_standbys(&paths))).await.unwrap_or(false);
+        let down = run_blocking(move || Ok(waits_for_standbys(&paths))).await.unwrap_or(false);
         since = down.then(|| since.unwrap_or(Moment::now()));
     }
 }
@@ -312,13 +314,13 @@ mod tests {
     #[test]
     fn what_pg_basebackup_prints_is_told_in_words() {
         assert_eq!(read(" 1234/5678 kB (21%), 0/1 tablespace (/x/y)"), Some((1234 * 1024, 5678 * 1024)));
-        let waits = CloneProgress::begin(ClonePhase::Source).hear("waiting for checkpoint").unwrap();
+        let waits = CloneProgress::begin(ClonePhase::Source).parse_line("waiting for checkpoint").unwrap();
         assert_eq!(waits.to_string(), "waiting for a checkpoint of the source");
-        let came = waits.hear("  51200/204800 kB (25%), 0/1 tablespace").unwrap();
+        let came = waits.parse_line("  51200/204800 kB (25%), 0/1 tablespace").unwrap();
         assert_eq!(came.to_string(), "50 of 200 MB", "nothing is said of a rate before there is one");
         let later = CloneProgress { since: Some(came.at), at: came.at + Duration::from_secs(5), ..came };
         assert_eq!(later.to_string(), "50 of 200 MB, 10 MB/s, 15 s left");
-        assert_eq!(later.hear("pg_basebackup: something else"), None);
+        assert_eq!(later.parse_line("pg_basebackup: something else"), None);
         assert_eq!(CloneProgress::default().to_string(), "");
     }
 }
@@ -348,10 +350,10 @@ mod shutdown_progress_tests {
             (Checkpoint(9), Rest),
             (Clients, Rest),
         ] {
-            assert!(gets_on(before, now), "{before:?} {now:?}");
+            assert!(has_progressed(before, now), "{before:?} {now:?}");
         }
         for (before, now) in [(Clients, Clients), (Checkpoint(9), Checkpoint(10)), (Rest, Rest)] {
-            assert!(!gets_on(before, now), "{before:?} {now:?}");
+            assert!(!has_progressed(before, now), "{before:?} {now:?}");
         }
     }
 

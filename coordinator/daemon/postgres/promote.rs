@@ -14,12 +14,12 @@ use rustix::process::Signal;
 use crate::postgres::controldata::DbState;
 use crate::postgres::replication::parse_history;
 use crate::postgres::start_stop::{RunError, log_tail, prepare_error};
-use crate::postgres::{Paths, PostgresSession, Postmaster, controldata, files, off_loop};
+use crate::postgres::{Paths, PostgresSession, Postmaster, controldata, files, run_blocking};
 
 /// Pause between two checks if the server accepts writes.
-const ASK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Sessions that block replay are ended after this number of checks.
-const READERS: u64 = 25;
+const CHECKS_BEFORE_ENDING_READERS: u64 = 25;
 /// Ends sessions that block replay, because Postgres could wait forever for them. For a lock, it
 /// ends the sessions that hold it. For a snapshot the holder is unknown, so it ends all sessions
 /// with a snapshot. Postgres 19 has renamed the wait for a pinned buffer to `BufferCleanup`.
@@ -31,22 +31,22 @@ const END_READERS: &str = "SELECT pg_terminate_backend(r.pid) FROM pg_stat_activ
      ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
        AND r.backend_xmin IS NOT NULL END";
 /// Time limit for removing the request file.
-const FORGET: Duration = Duration::from_secs(2);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Promotes a standby and waits until it accepts writes. Ends sessions that block replay. Fails if
-/// no WAL was replayed for `patience`. The caller must hold the lease; `may` checks that before
+/// no WAL was replayed for `time_limit`. The caller must hold the lease; `may` checks that before
 /// each request (F50).
 pub async fn promote(
     paths: &Paths,
     postmaster: &Postmaster,
     session: &PostgresSession,
-    patience: Duration,
+    time_limit: Duration,
     may: impl Fn() -> bool,
 ) -> Result<(), RunError> {
     let request = paths.data_dir.join("promote");
     let mut ended = 0;
     let writable = async {
-        let mut ask = tokio::time::interval(ASK);
+        let mut ask = tokio::time::interval(POLL_INTERVAL);
         ask.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for attempt in 0_u64.. {
             // Repeat the request: a standby that has just lost its upstream may first sleep for
@@ -72,7 +72,7 @@ pub async fn promote(
             if writable {
                 break;
             }
-            if attempt % READERS == READERS - 1 {
+            if attempt % CHECKS_BEFORE_ENDING_READERS == CHECKS_BEFORE_ENDING_READERS - 1 {
                 ended += session.simple(END_READERS).await.map_or(0, |rows| rows.len());
             }
         }
@@ -80,7 +80,7 @@ pub async fn promote(
     };
     let done = tokio::select! {
         done = writable => done,
-        () = standstill(session, patience) => Err(RunError::NotPromoted { after: patience }),
+        () = wait_for_replay_stall(session, time_limit) => Err(RunError::NotPromoted { after: time_limit }),
         () = postmaster.exited() => Err(RunError::Ended { log: log_tail(&paths.log, postmaster.log_from()) }),
     };
     if ended > 0 {
@@ -88,7 +88,7 @@ pub async fn promote(
     }
     // Remove the request, so that it does not promote a later standby.
     let forget = request.clone();
-    match tokio::time::timeout(FORGET, off_loop(move || files::remove(&forget))).await {
+    match tokio::time::timeout(REMOVAL_TIMEOUT, run_blocking(move || files::remove(&forget))).await {
         Ok(removed) => drop(removed.map_err(|source| prepare_error(&request, source))?),
         // The disk hangs. The next start removes the file.
         Err(_) => tracing::warn!("{} could not be removed in time", request.display()),
@@ -97,10 +97,10 @@ pub async fn promote(
 }
 
 /// Returns when no WAL was replayed for this time.
-async fn standstill(session: &PostgresSession, patience: Duration) {
+async fn wait_for_replay_stall(session: &PostgresSession, time_limit: Duration) {
     let mut before = None;
     loop {
-        tokio::time::sleep(patience).await;
+        tokio::time::sleep(time_limit).await;
         let now = session.simple("SELECT pg_catalog.pg_last_wal_replay_lsn()").await.ok();
         if now.is_none() || now == before {
             return;
@@ -118,7 +118,7 @@ async fn request_promotion(
     let (file, data_dir) = (request.to_owned(), paths.data_dir.clone());
     // Use a file and a signal, because `pg_promote` needs a free connection. No sync: after a crash
     // of the host, the request is removed before the next start.
-    off_loop(move || {
+    run_blocking(move || {
         let mode = files::mode_for(&data_dir);
         OpenOptions::new().create(true).truncate(true).write(true).mode(mode).open(&file).map(drop)
     })
@@ -134,12 +134,12 @@ async fn request_promotion(
 /// does not name the current timeline as an ancestor.
 pub const MARK: &str = "# reserved for a promotion by matriarch\n";
 /// Maximum number of reserved timelines. A longer history must be an error.
-const MOST: u32 = 1000;
+const MAX_RESERVED: u32 = 1000;
 
 /// Reserves each number above `own`, up to and including `above`, that has no history file.
-pub fn reserve(paths: &Paths, own: Timeline, above: Timeline) -> io::Result<()> {
+pub fn reserve_timelines(paths: &Paths, own: Timeline, above: Timeline) -> io::Result<()> {
     let mode = files::mode_for(&paths.data_dir);
-    for number in own.0.saturating_add(1)..=above.0.min(own.0.saturating_add(MOST)) {
+    for number in own.0.saturating_add(1)..=above.0.min(own.0.saturating_add(MAX_RESERVED)) {
         let file = paths.wal().join(format!("{number:08X}.history"));
         if !file.exists() {
             files::write(&file, MARK.as_bytes(), mode)?;
@@ -151,7 +151,7 @@ pub fn reserve(paths: &Paths, own: Timeline, above: Timeline) -> io::Result<()> 
 /// Removes reserved numbers above the newest real history file. This is needed before each start.
 /// Lower ones stay: a standby does not stream if a history file in between is missing
 /// (`findNewestTimeLine`).
-pub fn release(paths: &Paths) -> io::Result<()> {
+pub fn release_timelines(paths: &Paths) -> io::Result<()> {
     let entries = match fs::read_dir(paths.wal()) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -160,7 +160,7 @@ pub fn release(paths: &Paths) -> io::Result<()> {
     let (mut marks, mut newest) = (Vec::new(), 0);
     for entry in entries {
         let file = entry?.path();
-        let Some(number) = number(&file) else { continue };
+        let Some(number) = timeline_of_file(&file) else { continue };
         if fs::read(&file)? == MARK.as_bytes() {
             marks.push((number, file));
         } else {
@@ -180,7 +180,7 @@ pub fn remove_foreign_histories(paths: &Paths, own: Timeline, reached: Lsn) -> i
     let mut forgotten = Vec::new();
     for entry in fs::read_dir(paths.wal())? {
         let file = entry?.path();
-        let Some(number) = number(&file).filter(|number| *number > own.0) else { continue };
+        let Some(number) = timeline_of_file(&file).filter(|number| *number > own.0) else { continue };
         // An interrupted rewind may have damaged the file.
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         let goes_on =
@@ -194,7 +194,7 @@ pub fn remove_foreign_histories(paths: &Paths, own: Timeline, reached: Lsn) -> i
 }
 
 /// Returns the timeline of a history file.
-fn number(file: &Path) -> Option<u32> {
+fn timeline_of_file(file: &Path) -> Option<u32> {
     let name = file.file_name()?.to_str()?.strip_suffix(".history")?;
     u32::from_str_radix(name, 16).ok()
 }

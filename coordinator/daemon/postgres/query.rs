@@ -471,7 +471,7 @@ impl QueryError {
 
     /// Returns the error of a server that cannot open a session. `None` if it only starts or stops
     /// (class 57).
-    pub fn fault(&self) -> Option<&str> {
+    pub fn server_error(&self) -> Option<&str> {
         match self {
             Self::Connect { reason, code: Some(code), .. } | Self::Refused { reason, code } => {
                 (!code.starts_with("57")).then_some(reason.as_str())

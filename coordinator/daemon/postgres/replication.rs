@@ -43,7 +43,7 @@ pub struct TimelineHistory {
 impl TimelineHistory {
     /// Returns where another server left this history, by the rule of `pg_rewind`. That server is on
     /// `timeline`, after `switches`. The maximum position if both have the same history.
-    pub fn fork(&self, timeline: Timeline, switches: &[TimelineSwitch]) -> Lsn {
+    pub fn divergence_point(&self, timeline: Timeline, switches: &[TimelineSwitch]) -> Lsn {
         let with_ends = |last: Timeline, switches: &[TimelineSwitch]| {
             let ended = switches.iter().map(|switch| (switch.timeline, switch.at));
             ended.chain([(last, Lsn(u64::MAX))]).collect::<Vec<_>>()
@@ -125,7 +125,7 @@ pub struct DataPosition {
 }
 
 /// Reads how current a server is. The role must be a superuser or the one for `pg_rewind`.
-pub async fn reach(session: &PostgresSession) -> Result<DataPosition, QueryError> {
+pub async fn read_position(session: &PostgresSession) -> Result<DataPosition, QueryError> {
     let question = "SELECT NOT pg_is_in_recovery() OR r.pid IS NOT NULL, \
          CASE WHEN pg_is_in_recovery() THEN greatest(c.timeline_id, r.received_tli, \
            (SELECT min_recovery_end_timeline FROM pg_control_recovery())) ELSE \
@@ -181,7 +181,7 @@ pub async fn follow(
         (of("primary_conninfo"), of("primary_slot_name"), of("restore_command"))
     };
     let before = settings();
-    let written = conf::put(paths, conf).await?.any();
+    let written = conf::write_async(paths, conf).await?.needs_reload();
     // Reload even if the files are unchanged: the last change may have been interrupted before its
     // reload.
     start_stop::reload(postmaster)?;
@@ -242,7 +242,7 @@ mod tests {
             let switches = parse_history(history);
             let (system_id, timeline) = (SystemId(1), Timeline(timeline));
             let leader = TimelineHistory { system_id, takes_writes: true, timeline, settled: true, switches };
-            leader.fork(Timeline(other), &parse_history(others)).0
+            leader.divergence_point(Timeline(other), &parse_history(others)).0
         };
         for (one, other, expected) in [
             ((1, ""), (1, ""), u64::MAX),

@@ -87,7 +87,7 @@ impl LeaderSlot {
     }
 
     /// Returns the segments that the slot needs up to this position.
-    fn needs(&self, to: Lsn) -> Option<impl Iterator<Item = u64> + use<>> {
+    fn needed_segments(&self, to: Lsn) -> Option<impl Iterator<Item = u64> + use<>> {
         Some(self.number(&self.segment)?..=to.0 / ((1 << 32) / self.per_file.max(1)))
     }
 }
@@ -136,7 +136,7 @@ pub async fn read(session: &PostgresSession, names: &[String]) -> Result<Vec<Lea
 
 /// Returns the number of local slots, the replay position, and whether Postgres synchronises slots
 /// from the leader.
-pub async fn room(session: &PostgresSession) -> Result<(usize, Lsn, bool), QueryError> {
+pub async fn slot_capacity(session: &PostgresSession) -> Result<(usize, Lsn, bool), QueryError> {
     let sql = "SELECT (SELECT count(*) FROM pg_replication_slots), \
                coalesce(pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), 0)::int8, \
                coalesce(current_setting('sync_replication_slots', true)::bool, false)";
@@ -158,7 +158,9 @@ const FETCHED: &str = ".fetched";
 /// position.
 pub fn has_wal(paths: &Paths, original: &LeaderSlot, replayed: Lsn) -> io::Result<bool> {
     let here = numbers(original, &segments(paths)?);
-    Ok(original.needs(replayed).is_some_and(|mut numbers| numbers.all(|number| here.contains_key(&number))))
+    Ok(original
+        .needed_segments(replayed)
+        .is_some_and(|mut numbers| numbers.all(|number| here.contains_key(&number))))
 }
 
 /// Fetches WAL segments that a copy of the slot needs and that are missing here. They may have been
@@ -173,7 +175,7 @@ pub async fn fetch(
     let rows = leader.query("SELECT pg_ls_dir('pg_wal', true, false)", &[]).await?;
     let there: Vec<String> = rows.iter().filter_map(|row| row.try_get(0).ok()).collect();
     let there = numbers(original, &there);
-    let needed = original.needs(replayed).context("the position of the slot cannot be read")?;
+    let needed = original.needed_segments(replayed).context("the position of the slot cannot be read")?;
     let lacking: Vec<u64> = needed.filter(|number| !here.contains_key(number)).collect();
     anyhow::ensure!(
         lacking.len() <= SEGMENTS,
@@ -198,7 +200,7 @@ pub async fn fetch(
         );
         let place = paths.wal().join(format!("{name}{FETCHED}"));
         let mode = files::mode_for(&paths.data_dir);
-        super::off_loop(move || files::write(&place, &content, mode)).await?;
+        super::run_blocking(move || files::write(&place, &content, mode)).await?;
     }
     Ok(names)
 }
@@ -250,7 +252,7 @@ fn segments(paths: &Paths) -> io::Result<Vec<String>> {
 
 /// Copies a slot into the directory of a stopped server, and syncs it. An existing slot is kept. If
 /// a crash interrupts this, Postgres removes the temporary directory at its next start.
-pub fn put(paths: &Paths, _proof: &Stopped, original: &LeaderSlot) -> io::Result<()> {
+pub fn copy_slot(paths: &Paths, _proof: &Stopped, original: &LeaderSlot) -> io::Result<()> {
     let slots = paths.data_dir.join("pg_replslot");
     let (place, temporary) = (slots.join(&original.name), slots.join(format!("{}.tmp", original.name)));
     if place.try_exists()? {

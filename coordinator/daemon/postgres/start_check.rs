@@ -15,10 +15,10 @@ use crate::os::program::Program;
 use crate::postgres::conf::Conf;
 use crate::postgres::parameters::ConfigErrorMessage;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
-use crate::postgres::{ConnectTarget, Paths, conf, off_loop};
+use crate::postgres::{ConnectTarget, Paths, conf, run_blocking};
 
 /// Time limit for `postgres -C`.
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// SQLSTATE for a missing library (`undefined_file`).
 const NO_FILE: &str = "58P01";
 
@@ -34,7 +34,7 @@ pub async fn obstacle(
         .args(paths.server_arguments(&paths.conf()))
         .args(command_line.iter().map(|(name, value)| format!("--{name}={value}")))
         .in_c_locale();
-    let answer = match read.run(DEADLINE).await {
+    let answer = match read.run(TIMEOUT).await {
         Ok(answer) => answer,
         Err(error) => {
             tracing::warn!("the configuration is not checked before the restart: {error}");
@@ -48,7 +48,7 @@ pub async fn obstacle(
     }
     let libraries = answer.text();
     let session = session?;
-    if let Some(wrong) = access_rule(session).await {
+    if let Some(wrong) = invalid_hba_rule(session).await {
         return Some(wrong);
     }
     if let Some(wrong) = too_low_for_the_data(session, command_line).await {
@@ -89,7 +89,7 @@ pub async fn too_low_for_the_data(
 }
 
 /// Returns the first invalid line of `pg_hba.conf`.
-async fn access_rule(session: &PostgresSession) -> Option<String> {
+async fn invalid_hba_rule(session: &PostgresSession) -> Option<String> {
     let rows = session
         .simple("SELECT line_number, error, current_setting('hba_file') FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1")
         .await;
@@ -132,7 +132,8 @@ const FEWEST_BUFFERS: f64 = 16.0;
 /// Returns why the server would not start with `new`. Returns `None` if it also fails with `old`,
 /// because then the cause is the host or the test.
 pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
-    if let Some(why) = unwritable(paths, new).filter(|_| unwritable(paths, old).is_none()) {
+    if let Some(why) = unwritable_directory(paths, new).filter(|_| unwritable_directory(paths, old).is_none())
+    {
         return Some(why);
     }
     let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
@@ -151,7 +152,7 @@ pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
 /// Starts the server once and returns its error about the settings.
 async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) -> Option<String> {
     let (of, wanted) = (paths.clone(), conf.clone());
-    let made = off_loop(move || ScratchDir::make(&of, &wanted)).await;
+    let made = run_blocking(move || ScratchDir::make(&of, &wanted)).await;
     let scratch = match made {
         Ok(scratch) => scratch,
         Err(error) => {
@@ -179,7 +180,7 @@ async fn start(paths: &Paths, conf: &Conf, in_force: &BTreeMap<String, String>) 
         .args(over.iter().flat_map(|setting| ["-c", setting.as_str()]))
         .in_c_locale();
     let said = program.run(DRY_START).await.ok().map(|output| output.errors());
-    let _ = off_loop(move || scratch.remove()).await;
+    let _ = run_blocking(move || scratch.remove()).await;
     let said = said?;
     let lines: Vec<&str> = said.lines().collect();
     // The server starts despite invalid lines in `pg_ident.conf`, but the users in them cannot log
@@ -219,7 +220,7 @@ fn memory(wanted: &BTreeMap<String, String>, in_force: &BTreeMap<String, String>
 }
 
 /// Returns why the server could not make its sockets or its log. The test server has others.
-fn unwritable(paths: &Paths, conf: &Conf) -> Option<String> {
+fn unwritable_directory(paths: &Paths, conf: &Conf) -> Option<String> {
     let sockets = conf.parameters.get("unix_socket_directories").map_or("", String::as_str).split(',');
     let mut sockets =
         sockets.map(|one| Path::new(one.trim().trim_matches('"'))).filter(|one| one.is_absolute());

@@ -18,17 +18,17 @@ use rustix::process::Signal;
 use crate::os::program::{CommandError, Program};
 use crate::postgres::paths::{note_places, remove_stale_locks};
 use crate::postgres::process::{PidFile, ProcessError};
-use crate::postgres::progress::{ShutdownTimeout, lingers};
-use crate::postgres::{Paths, Postmaster, Stopped, files, off_loop, process, promote};
+use crate::postgres::progress::{ShutdownTimeout, wait_for_standby_timeout};
+use crate::postgres::{Paths, Postmaster, Stopped, files, process, promote, run_blocking};
 
 /// Pause between two checks of a starting or stopping server.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Time limit for moving a new server into its control group.
 const CGROUP_TIMEOUT: Duration = Duration::from_millis(20);
 /// Time limit for killing remaining processes.
-const KILL_DEADLINE: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server that will be restarted waits for standbys that do not answer.
-pub const LINGER: Duration = Duration::from_secs(1);
+pub const STANDBY_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the server could not be started, stopped or promoted.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +95,7 @@ pub async fn start(
     may: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
     let wanted = paths.clone();
-    let log = off_loop(move || prepare(&wanted, start))
+    let log = run_blocking(move || prepare(&wanted, start))
         .await
         .map_err(|source| prepare_error(&paths.data_dir, source))?;
     let mut program = Program::new(paths.program("postgres"))
@@ -106,7 +106,7 @@ pub async fn start(
         // recognisable at once.
         .in_dir(&paths.data_dir);
     let quick = paths.clone();
-    if off_loop(move || Ok(syncs_at_once(&quick))).await.unwrap_or_default() {
+    if run_blocking(move || Ok(syncs_at_once(&quick))).await.unwrap_or_default() {
         program = program.arg(format!("--{SYNC_AT_ONCE}"));
     }
     let program = past_stale_pid_file(paths, program);
@@ -119,7 +119,8 @@ pub async fn start(
     let postmaster =
         Postmaster::open(pid).map_err(|_| RunError::Ended { log: log_tail(&paths.log, from) })?;
     // If this is not permitted, the processes are killed one by one later.
-    let _ = tokio::time::timeout(CGROUP_TIMEOUT, off_loop(move || cgroup::move_into_own_cgroup(pid))).await;
+    let _ =
+        tokio::time::timeout(CGROUP_TIMEOUT, run_blocking(move || cgroup::move_into_own_cgroup(pid))).await;
     Ok(postmaster.logging_from(from))
 }
 
@@ -164,7 +165,7 @@ fn prepare(paths: &Paths, start: StartRole) -> io::Result<fs::File> {
     }
     // Remove an old promotion request, so that it does not promote this server.
     files::remove(&paths.data_dir.join("promote"))?;
-    promote::release(paths)?;
+    promote::release_timelines(paths)?;
     note_places(paths);
     remove_stale_locks(&paths.data_dir)?;
     OpenOptions::new().create(true).append(true).mode(0o600).open(&paths.log)
@@ -224,29 +225,29 @@ fn begin_stop(postmaster: &Postmaster, stop: ShutdownMode) -> Result<(), RunErro
     }
 }
 
-/// Stops the server. If it takes longer than `patience` or the postmaster does not react, kills all
+/// Stops the server. If it takes longer than `time_limit` or the postmaster does not react, kills all
 /// processes. Returns the proof that no process is left.
 pub async fn stop(
     paths: &Paths,
     postmaster: &Postmaster,
     stop: ShutdownMode,
-    patience: impl Into<ShutdownTimeout>,
+    time_limit: impl Into<ShutdownTimeout>,
 ) -> Result<ShutdownResult, RunError> {
     begin_stop(postmaster, stop)?;
     let killed = tokio::select! {
         () = postmaster.exited() => None,
-        () = patience.into().end(paths) => Some("it did not stop in time"),
-        () = frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
+        () = time_limit.into().end(paths) => Some("it did not stop in time"),
+        () = wait_until_frozen(postmaster) => Some("a signal has stopped its postmaster (state T)"),
         () = ignores_shutdown(paths, postmaster, stop) => Some("its postmaster does not react"),
         // The last checkpoint is written, so crash recovery is not needed.
-        () = lingers(paths), if stop == ShutdownMode::ForRestart => None,
+        () = wait_for_standby_timeout(paths), if stop == ShutdownMode::ForRestart => None,
     };
-    let proof = process::kill_all(paths, KILL_DEADLINE).await?;
+    let proof = process::kill_all(paths, KILL_TIMEOUT).await?;
     Ok(ShutdownResult { proof, killed })
 }
 
 /// Returns when the postmaster is suspended by a signal, because it then ignores the shutdown.
-async fn frozen(postmaster: &Postmaster) {
+async fn wait_until_frozen(postmaster: &Postmaster) {
     let mut quick_check = tokio::time::interval(POLL_INTERVAL);
     while !postmaster.is_frozen() {
         quick_check.tick().await;
@@ -256,7 +257,7 @@ async fn frozen(postmaster: &Postmaster) {
 /// Returns if the postmaster does not react to the shutdown. It should first write `stopping` to
 /// its PID file.
 async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: ShutdownMode) {
-    let patience = match stop {
+    let time_limit = match stop {
         // After a kill, recovery takes longer, so give a busy host more time.
         ShutdownMode::Fast | ShutdownMode::ForRestart => Duration::from_secs(3),
         ShutdownMode::Immediate => Duration::from_millis(500),
@@ -267,13 +268,13 @@ async fn ignores_shutdown(paths: &Paths, postmaster: &Postmaster, stop: Shutdown
             quick_check.tick().await;
             let file = paths.pid_file();
             // Read it in another thread, because the disk may hang.
-            let read = off_loop(move || Ok(PidFile::read(&file))).await.ok().flatten();
+            let read = run_blocking(move || Ok(PidFile::read(&file))).await.ok().flatten();
             if read.is_some_and(|file| file.pid == postmaster.pid() && file.status == "stopping") {
                 return;
             }
         }
     };
-    if tokio::time::timeout(patience, noted).await.is_ok() {
+    if tokio::time::timeout(time_limit, noted).await.is_ok() {
         std::future::pending::<()>().await;
     }
 }

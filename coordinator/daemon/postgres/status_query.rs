@@ -215,7 +215,7 @@ fn bytes(lsn: &str) -> String {
 
 impl PostgresSession {
     /// Reads the status of the server.
-    pub async fn look(&self) -> Result<ServerStatus, QueryError> {
+    pub async fn status(&self) -> Result<ServerStatus, QueryError> {
         let row = self.status_row().await?;
         let lsn = |name: &'static str| {
             let value: i64 = row.try_get(name).map_err(|_| QueryError::Answer(name))?;
@@ -257,7 +257,7 @@ impl PostgresSession {
             slots: read(json("slots")?, "slots")?.unwrap_or_default(),
             system_id: self.system_id(),
             version: self.version(),
-            closed: self.hba_file().is_some_and(super::hba_lockout::is),
+            closed: self.hba_file().is_some_and(super::hba_lockout::is_lockout_file),
             postmaster_start: self.postmaster_start(),
         })
     }
@@ -275,7 +275,7 @@ const ASK: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// Returns when the server answers a new connection. This needs no login and no free connection
 /// slot, and leaves no line in the server's log.
-pub async fn knock(target: &ConnectTarget, deadline: Duration) -> io::Result<()> {
+pub async fn test_connection(target: &ConnectTarget, deadline: Duration) -> io::Result<()> {
     let knocking = async {
         if target.host.starts_with('/') {
             let socket = format!("{}/.s.PGSQL.{}", target.host, target.port);

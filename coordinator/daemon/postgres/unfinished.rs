@@ -28,8 +28,8 @@ pub struct UnfinishedMark {
     pub what: String,
     /// For a rewind: the WAL position of the server before it, in bytes. The server neither votes
     /// nor leads until it has passed this position (F19).
-    #[serde(default)]
-    pub floor: Option<u64>,
+    #[serde(rename = "floor", default)]
+    pub minimum_lsn: Option<u64>,
     /// For a rewind: `pg_rewind` has finished and the WAL must be replayed. For a bootstrap: the
     /// backup is restored and must recover.
     #[serde(default)]
@@ -83,8 +83,11 @@ mod tests {
     fn a_mark_is_there_until_cleared_even_if_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
-        let mark =
-            UnfinishedMark { what: "rewind from n2".into(), floor: Some(7), ..UnfinishedMark::default() };
+        let mark = UnfinishedMark {
+            what: "rewind from n2".into(),
+            minimum_lsn: Some(7),
+            ..UnfinishedMark::default()
+        };
         assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap(), None);
         UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
         assert_eq!(UnfinishedWork::Rewind.read(&paths).unwrap(), Some(mark));

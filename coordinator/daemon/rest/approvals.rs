@@ -16,24 +16,26 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::data_dir::approvals::{ApprovalError, HOUR, StoredApproval};
+use crate::data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME};
 use crate::data_dir::{DataDirError, approvals, approvals as book, audit as journal, list, purge};
 use crate::jobs::purge::PurgeOrder;
 use crate::jobs::quarantine_worker::QuarantineTask;
-use crate::postgres::{Paths, off_loop};
+use crate::postgres::{Paths, run_blocking};
 use crate::rest::CommandRunner;
 use crate::{data_dir, jobs};
 
 /// How long the approval of a purge waits for its end.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl CommandRunner {
     /// Handles `/approvals` and its sub-paths.
     pub(super) async fn handle_approvals(&self, consultation: ApprovalCommand) -> CommandReply {
         match consultation {
             ApprovalCommand::List => self.list().await,
-            ApprovalCommand::Ask { by, act, object, reason } => self.ask(by, &act, object, reason).await,
-            ApprovalCommand::Agree { by, ticket, saw, words } => self.agree(by, ticket, saw, words).await,
+            ApprovalCommand::Ask { by, act, object, reason } => {
+                self.add_request(by, &act, object, reason).await
+            }
+            ApprovalCommand::Agree { by, ticket, saw, words } => self.approve(by, ticket, saw, words).await,
         }
     }
 
@@ -46,8 +48,8 @@ impl CommandRunner {
         };
         let now = book::clocks();
         let standing = |deed: ProtectedAction| {
-            let (request, by, at) = book::standing(&kept, deed, &object, now.as_ref()?)?;
-            let until = time(at.wall.saturating_add(HOUR.as_secs().cast_signed()));
+            let (request, by, at) = book::valid_approval(&kept, deed, &object, now.as_ref()?)?;
+            let until = time(at.wall.saturating_add(UNPROTECTED_TIME.as_secs().cast_signed()));
             Some(json!({"by": [name(&request.requester), name(&by)], "until": until}))
         };
         let rows: Vec<Value> = kept.iter().map(row).collect();
@@ -55,7 +57,7 @@ impl CommandRunner {
         CommandReply::json(200, json!({"requests": rows, "unprotected": unprotected, "lose": lose}))
     }
 
-    async fn ask(
+    async fn add_request(
         &self,
         by: CallerIdentity,
         act: &str,
@@ -69,7 +71,7 @@ impl CommandRunner {
         };
         let (paths, who) = (self.records.paths.clone(), by.clone());
         let (of, why) = (subject.clone(), reason.clone());
-        let done = told(move || Ok(book::ask(&paths, of, level, who, why))).await;
+        let done = told(move || Ok(book::add_request(&paths, of, level, who, why))).await;
         let done = match done {
             Ok(done) => done,
             Err(reply) => return reply,
@@ -93,7 +95,7 @@ impl CommandRunner {
             }
             Err(error) => (format!("denied: {error}"), denied(&error)),
         };
-        self.write_down("ask", act, &by, &subject, reason, outcome).await;
+        self.audit_request("ask", act, &by, &subject, reason, outcome).await;
         reply
     }
 
@@ -105,11 +107,11 @@ impl CommandRunner {
     ) -> Result<(ApprovalSubject, ApprovalLevel), CommandReply> {
         let status = self.status.borrow().clone();
         let node = || status.name.to_string();
-        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.word() == act);
+        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.command_name() == act);
         let subject = match (deed, object) {
             (Some(deed @ ProtectedAction::Purge), Some(entry)) => {
-                let level = self.weigh(&entry).await?;
-                let object = book::named(&purge::held(&self.records.quarantine.join(entry)));
+                let level = self.required_approval(&entry).await?;
+                let object = book::describe_path(&purge::content(&self.records.quarantine.join(entry)));
                 return Ok((ApprovalSubject { deed, place: node(), object }, level));
             }
             (Some(ProtectedAction::Purge), None) => {
@@ -147,9 +149,9 @@ impl CommandRunner {
     }
 
     /// Who must approve the deletion of a quarantine entry.
-    async fn weigh(&self, entry: &str) -> Result<ApprovalLevel, CommandReply> {
+    async fn required_approval(&self, entry: &str) -> Result<ApprovalLevel, CommandReply> {
         let (answer, said) = oneshot::channel();
-        let quarantine_task = QuarantineTask::Weigh { entry: entry.to_owned(), answer };
+        let quarantine_task = QuarantineTask::RequiredApproval { entry: entry.to_owned(), answer };
         let sent = self.quarantine_tasks.send(quarantine_task).await;
         match said.await {
             Ok(said) if sent.is_ok() => said.map_err(|why| CommandReply::text(409, why)),
@@ -158,17 +160,17 @@ impl CommandRunner {
     }
 
     /// Returns true if the subject has not changed since the person saw it.
-    async fn is_present(&self, seen: &ApprovalSubject) -> bool {
+    async fn is_unchanged(&self, seen: &ApprovalSubject) -> bool {
         match seen.deed {
             ProtectedAction::Purge => {
                 let here = seen.place == self.status.borrow().name.as_str();
                 here && self.records.entry(&seen.object).await.is_some()
             }
-            deed => self.subject(deed.word(), None).await.is_ok_and(|(present, _)| present == *seen),
+            deed => self.subject(deed.command_name(), None).await.is_ok_and(|(present, _)| present == *seen),
         }
     }
 
-    /// Deletes a quarantine entry. If this takes longer than [`PATIENCE`], the answer says that it
+    /// Deletes a quarantine entry. If this takes longer than [`TIMEOUT`], the answer says that it
     /// continues.
     async fn purge(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
         let object = &request.subject.object;
@@ -193,7 +195,7 @@ impl CommandRunner {
             .send(QuarantineTask::Purge { order, answer })
             .await
             .map_err(|_| "the node is stopping; ask again")?;
-        match tokio::time::timeout(PATIENCE, done).await {
+        match tokio::time::timeout(TIMEOUT, done).await {
             Ok(done) => {
                 done.map_err(stopping)?.map(|bytes| format!("{entry} is gone, {bytes} bytes are free"))
             }
@@ -201,12 +203,18 @@ impl CommandRunner {
         }
     }
 
-    async fn agree(&self, by: CallerIdentity, ticket: u128, saw: [String; 3], words: String) -> CommandReply {
+    async fn approve(
+        &self,
+        by: CallerIdentity,
+        ticket: u128,
+        saw: [String; 3],
+        words: String,
+    ) -> CommandReply {
         let by = identity(by);
         let [act, place, object] = saw;
-        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.word() == act);
+        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.command_name() == act);
         let subject = match deed.map(|deed| ApprovalSubject { deed, place, object }) {
-            Some(seen) if self.is_present(&seen).await => Some(seen),
+            Some(seen) if self.is_unchanged(&seen).await => Some(seen),
             _ => None,
         };
         // If the subject is gone or has changed, the approval is not valid.
@@ -217,7 +225,7 @@ impl CommandRunner {
         let paths = self.records.paths.clone();
         let taken = told(move || {
             Ok(match book::clocks() {
-                Some(now) => book::agree(&paths, given, &now),
+                Some(now) => book::approve(&paths, given, &now),
                 None => Err(ApprovalError::NoClock),
             })
         });
@@ -229,7 +237,7 @@ impl CommandRunner {
                 (String::new(), why, denied(&error))
             }
             Ok(Ok(request)) => {
-                let done = self.carry_out(&request, &by).await;
+                let done = self.execute(&request, &by).await;
                 let outcome = done.clone().unwrap_or_else(|problem| format!("failed: {problem}"));
                 tracing::warn!(
                     "{act}, asked for by {}, agreed to by {}: {outcome}",
@@ -243,13 +251,13 @@ impl CommandRunner {
                 (request.reason, outcome, reply)
             }
         };
-        self.write_down("agree", &act, &by, &subject, reason, outcome).await;
+        self.audit_request("agree", &act, &by, &subject, reason, outcome).await;
         reply
     }
 
     /// Executes an approved action and returns its result.
-    async fn carry_out(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
-        let minutes = HOUR.as_secs() / 60;
+    async fn execute(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
+        let minutes = UNPROTECTED_TIME.as_secs() / 60;
         match request.subject.deed {
             // The approval is stored on disk and is checked when it is needed.
             ProtectedAction::Unprotect => {
@@ -260,7 +268,7 @@ impl CommandRunner {
             )),
             ProtectedAction::Forget => {
                 let who = json!({"by": [name(&request.requester), name(by)], "why": request.reason});
-                let done = self.dcs.unprotect(&who.to_string(), HOUR).await;
+                let done = self.dcs.unprotect(&who.to_string(), UNPROTECTED_TIME).await;
                 done.map(|()| format!("the cluster's records are not protected for {minutes} minutes"))
                     .map_err(|error| format!("{error}: ask again when the store answers"))
             }
@@ -271,7 +279,7 @@ impl CommandRunner {
         }
     }
 
-    async fn write_down(
+    async fn audit_request(
         &self,
         what: &str,
         act: &str,
@@ -288,10 +296,10 @@ impl CommandRunner {
             why,
             evidence: format!("role {:?}", by.role).to_lowercase(),
             outcome,
-            ..journal::act(me.as_str(), what, &paths)
+            ..journal::new_event(me.as_str(), what, &paths)
         };
         let of = paths.clone();
-        let written = off_loop(move || journal::append(&of, &line).map_err(std::io::Error::other)).await;
+        let written = run_blocking(move || journal::append(&of, &line).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
             tracing::error!("the audit log lacks a request or an approval: {error}");
         }
@@ -321,7 +329,7 @@ fn time(wall: i64) -> String {
 fn row(kept: &StoredApproval) -> Value {
     let request = &kept.request;
     let until = request.asked.wall.saturating_add(request.lasts.as_secs().cast_signed());
-    let waits = book::clocks().map(|now| approval::judge(request, None, &now));
+    let waits = book::clocks().map(|now| approval::check_approval(request, None, &now));
     let state = match (&kept.agreed, waits) {
         (Some((by, at)), _) => format!("{} agreed at {}", name(by), time(at.wall)),
         (None, Some(Err(ApprovalDenial::Missing) | Ok(()))) => "waits".to_owned(),
@@ -330,7 +338,7 @@ fn row(kept: &StoredApproval) -> Value {
     };
     json!({
         "ticket": format!("{:032x}", request.ticket),
-        "act": request.subject.deed.word(),
+        "act": request.subject.deed.command_name(),
         "place": request.subject.place,
         "object": request.subject.object,
         "takes": request.level,
@@ -364,7 +372,7 @@ fn denied(error: &ApprovalError) -> CommandReply {
 async fn told<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DataDirError> + Send + 'static,
 ) -> Result<T, CommandReply> {
-    off_loop(move || work().map_err(std::io::Error::other))
+    run_blocking(move || work().map_err(std::io::Error::other))
         .await
         .map_err(|error| CommandReply::text(500, error.to_string()))
 }
@@ -403,12 +411,12 @@ impl RecordLocations {
     /// if it is gone or has been replaced.
     pub async fn entry(&self, object: &str) -> Option<(String, (u64, u64))> {
         let (quarantine, object) = (self.quarantine.clone(), object.to_owned());
-        let found = off_loop(move || {
+        let found = run_blocking(move || {
             let entries = list::list(&quarantine).map_err(std::io::Error::other)?;
             Ok(entries.into_iter().find_map(|found| {
-                let data = purge::held(&quarantine.join(&found.name));
+                let data = purge::content(&quarantine.join(&found.name));
                 let identity = data_dir::identity(&data).ok()?;
-                (approvals::named(&data) == object).then_some((found.name, identity))
+                (approvals::describe_path(&data) == object).then_some((found.name, identity))
             }))
         });
         found.await.ok().flatten()
@@ -431,7 +439,7 @@ impl RecordLocations {
 async fn read_records(
     work: impl FnOnce() -> Result<CommandReply, DataDirError> + Send + 'static,
 ) -> CommandReply {
-    match off_loop(move || work().map_err(std::io::Error::other)).await {
+    match run_blocking(move || work().map_err(std::io::Error::other)).await {
         Ok(reply) => reply,
         Err(error) => CommandReply::text(500, error.to_string()),
     }

@@ -6,26 +6,26 @@ use std::time::Duration;
 use api::command::{CommandReply, HandoverRequest};
 use api::peer::PeerAnswer;
 use config::{ClusterConfig, NodeName, SynchronousMode};
-use coordinator::slots::{lacked_by, left_behind_text};
+use coordinator::slots::{left_behind_text, missing_on_member};
 use dcs::{ClusterView, Failover, Member, Revision, StoreError};
 use tokio::task::JoinSet;
 
 use crate::rest::CommandRunner;
 
 /// Timeout for the status of a member.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for the status of a candidate. A busy one must not make a switchover impossible, and the
 /// answer of one of them is enough.
-const CANDIDATE: Duration = Duration::from_secs(5);
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a switchover waits until a candidate has the logical slots of the leader.
-const SLOTS: Duration = Duration::from_secs(10);
+const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer the answer waits for a smoke test. `matriarchctl` waits for it by 10 s longer than
-/// [`patience`].
+/// [`result_timeout`].
 const SMOKE_TEST: Duration = Duration::from_secs(5);
 /// Interval between two checks of the candidates.
-const AGAIN: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Later than any view. Only a new epoch decides then.
 const NEVER: Revision = Revision(i64::MAX);
@@ -80,8 +80,8 @@ impl CommandRunner {
         if asked.scheduled_at.is_some() {
             return CommandReply::text(202, format!("{} scheduled", action.title));
         }
-        let end = tokio::time::Instant::now() + patience(&view) + SMOKE_TEST;
-        let reply = self.outcome(&view, &asked, action).await;
+        let end = tokio::time::Instant::now() + result_timeout(&view) + SMOKE_TEST;
+        let reply = self.wait_for_result(&view, &asked, action).await;
         let has_test = view
             .config
             .as_ref()
@@ -89,17 +89,17 @@ impl CommandRunner {
         if reply.code != 200 || action != SWITCHOVER || !has_test {
             return reply;
         }
-        tokio::time::timeout_at(end, self.smoke_test()).await.unwrap_or(reply)
+        tokio::time::timeout_at(end, self.wait_for_smoke_test()).await.unwrap_or(reply)
     }
 
     /// Waits until the new leader has passed or failed its smoke test.
-    async fn smoke_test(&self) -> CommandReply {
+    async fn wait_for_smoke_test(&self) -> CommandReply {
         loop {
             let view = self.seen.borrow().view.clone().unwrap_or_default();
             let url = view.leader_member().and_then(|member| member.api_url.as_deref());
             let name = view.leader.as_ref().map(|leader| leader.name.to_string()).unwrap_or_default();
             let answer = match url {
-                Some(url) => self.client.ask("GET", url, None, PATIENCE).await.ok(),
+                Some(url) => self.client.ask("GET", url, None, TIMEOUT).await.ok(),
                 None => None,
             };
             if let Some(said) = answer.and_then(|answer| answer.json()) {
@@ -114,7 +114,7 @@ impl CommandRunner {
                     _ => {}
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -146,7 +146,7 @@ impl CommandRunner {
         for url in members.into_iter().filter_map(|member| member.api_url) {
             let client = self.client.clone();
             asked.spawn(async move {
-                let answer = client.ask("GET", &url, None, CANDIDATE).await.ok()?;
+                let answer = client.ask("GET", &url, None, CANDIDATE_TIMEOUT).await.ok()?;
                 PeerAnswer::read(&answer.json()?)
             });
         }
@@ -164,19 +164,19 @@ impl CommandRunner {
     /// The logical slots that no candidate has, after waiting for Postgres to synchronise them.
     async fn slots_left_behind(&self, view: &ClusterView, request: &HandoverRequest) -> Option<String> {
         let cluster = ClusterConfig::from_document(&view.config.as_ref()?.value).0;
-        let end = tokio::time::Instant::now() + SLOTS;
+        let end = tokio::time::Instant::now() + SLOT_SYNC_TIMEOUT;
         loop {
-            let lacking = self.lacking(view, &cluster, request).await?;
+            let lacking = self.missing_slots_text(view, &cluster, request).await?;
             if tokio::time::Instant::now() >= end {
                 return Some(lacking);
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Describes the missing logical slots of the candidates. `None` if one candidate has all
     /// slots.
-    async fn lacking(
+    async fn missing_slots_text(
         &self,
         view: &ClusterView,
         cluster: &ClusterConfig,
@@ -193,7 +193,7 @@ impl CommandRunner {
         let mut told = Vec::new();
         for name in view.members.keys().filter(meant) {
             let Some(answer) = self.answer(view.members.get(name)?).await.filter(may_lead) else { continue };
-            let lacking = lacked_by(cluster, view, Some(&there), answer.logical_slots.as_ref());
+            let lacking = missing_on_member(cluster, view, Some(&there), answer.logical_slots.as_ref());
             if lacking.is_empty() {
                 return None;
             }
@@ -203,12 +203,17 @@ impl CommandRunner {
     }
 
     async fn answer(&self, member: &Member) -> Option<PeerAnswer> {
-        let answer = self.client.ask("GET", member.api_url.as_deref()?, None, PATIENCE).await.ok()?;
+        let answer = self.client.ask("GET", member.api_url.as_deref()?, None, TIMEOUT).await.ok()?;
         PeerAnswer::read(&answer.json()?)
     }
 
-    async fn outcome(&self, before: &ClusterView, asked: &Failover, action: HandoverWords) -> CommandReply {
-        let patience = patience(before);
+    async fn wait_for_result(
+        &self,
+        before: &ClusterView,
+        asked: &Failover,
+        action: HandoverWords,
+    ) -> CommandReply {
+        let time_limit = result_timeout(before);
         let unknown = || {
             let open =
                 self.seen.borrow().view.as_ref().is_some_and(|view| {
@@ -218,18 +223,18 @@ impl CommandRunner {
                 if open { ": the request stands, and is carried out when the leader is ready" } else { "" };
             CommandReply::text(503, format!("{} status unknown{stands}", action.title))
         };
-        let outcome = tokio::time::timeout(patience, async {
+        let outcome = tokio::time::timeout(time_limit, async {
             let mut watch = HandoverWatch::new(before, asked.candidate.as_deref(), action);
             // The watched view may not show our write yet, so read the store.
             if let Ok(view) = self.dcs.load().await {
                 watch.written = view.revision;
-                if let Some(reply) = watch.verdict(&view) {
+                if let Some(reply) = watch.result(&view) {
                     return Some(reply);
                 }
                 watch.written = view.failover.map_or(NEVER, |failover| failover.revision);
             }
             let mut seen = self.seen.clone();
-            let decided = |seen: &dcs::WatchedView| seen.view.as_ref().and_then(|view| watch.verdict(view));
+            let decided = |seen: &dcs::WatchedView| seen.view.as_ref().and_then(|view| watch.result(view));
             let last = seen.wait_for(|seen| decided(seen).is_some()).await.ok()?;
             decided(&last)
         });
@@ -238,7 +243,7 @@ impl CommandRunner {
 }
 
 /// Patroni waits for twice the larger of 10 s and `loop_wait`.
-fn patience(view: &ClusterView) -> Duration {
+fn result_timeout(view: &ClusterView) -> Duration {
     let loop_wait =
         view.config.as_ref().map(|config| ClusterConfig::from_document(&config.value).0.loop_wait);
     2 * loop_wait.unwrap_or_default().max(Duration::from_secs(10))
@@ -318,7 +323,7 @@ impl<'a> HandoverWatch<'a> {
 
     /// Returns the result if another leader has a new epoch, or if the request was removed while
     /// the old leader continues. Without a leader, the result is open.
-    fn verdict(&self, view: &ClusterView) -> Option<CommandReply> {
+    fn result(&self, view: &ClusterView) -> Option<CommandReply> {
         let leader = view.leader.as_ref()?;
         let is_new = leader.epoch.0 > self.since;
         let name = &leader.name;
@@ -425,10 +430,10 @@ mod tests {
         }));
     }
 
-    fn verdict(before: &ClusterView, after: &ClusterView, candidate: Option<&str>) -> Option<String> {
+    fn result(before: &ClusterView, after: &ClusterView, candidate: Option<&str>) -> Option<String> {
         let mut watch = HandoverWatch::new(before, candidate, SWITCHOVER);
         watch.written = Revision(60);
-        watch.verdict(after).map(|reply| match reply.body {
+        watch.result(after).map(|reply| match reply.body {
             api::command::ReplyBody::Text(text) => format!("{} {text}", reply.code),
             api::command::ReplyBody::Json(_) => unreachable!("outcomes are text"),
         })
@@ -443,7 +448,7 @@ mod tests {
             let failover = pending.then_some(Versioned { value: failover, revision: Revision(60) });
             ClusterView { revision: Revision(revision), failover, ..view(leader, json!({})) }
         };
-        let says = |view: &ClusterView, candidate| verdict(&before, view, candidate);
+        let says = |view: &ClusterView, candidate| result(&before, view, candidate);
         let won = Some("200 Successfully switched over to \"b\"".to_owned());
         assert_eq!(says(&at(Some(("b", 70)), 70, true), None), won);
         assert_eq!(says(&at(Some(("b", 70)), 70, false), Some("b")), won);
@@ -457,9 +462,9 @@ mod tests {
         assert_eq!(says(&at(Some(("a", 7)), 55, false), None), None, "older than the request");
         assert_eq!(says(&at(Some(("b", 3)), 40, false), None), None, "an epoch before this one");
         let vacant = view(None, json!({}));
-        assert_eq!(verdict(&vacant, &at(Some(("a", 40)), 45, false), None), None, "ended before the request");
+        assert_eq!(result(&vacant, &at(Some(("a", 40)), 45, false), None), None, "ended before the request");
         assert_eq!(
-            verdict(&vacant, &at(Some(("a", 55)), 61, false), None).unwrap(),
+            result(&vacant, &at(Some(("a", 55)), 61, false), None).unwrap(),
             "200 Successfully switched over to \"a\""
         );
     }

@@ -13,7 +13,7 @@ use crate::log::retries::Retries;
 use crate::postgres::files;
 
 /// Delay after a failed write.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Names of this work in the list of retries.
 const SECRET: &str = "write the secret of the members into the store";
@@ -58,7 +58,7 @@ impl SecretTask {
                         };
                         if let Err(error) = written {
                             self.retries.failed(SECRET, &error, "look whether the store takes writes");
-                            tokio::time::sleep(PAUSE).await;
+                            tokio::time::sleep(RETRY_DELAY).await;
                             continue;
                         }
                         self.retries.succeeded(SECRET);
@@ -73,7 +73,7 @@ impl SecretTask {
     }
 
     async fn take(&self, secret: &Secret) {
-        self.client.show_secret(secret);
+        self.client.set_secret(secret);
         let (file, text) = (self.file.clone(), secret.reveal().to_owned());
         let written =
             tokio::task::spawn_blocking(move || files::replace_if_changed(&file, text.as_bytes(), 0o600));

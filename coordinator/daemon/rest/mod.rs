@@ -205,7 +205,7 @@ impl CommandRunner {
             return CommandReply::text(400, problem);
         }
         match self.dcs.write_config(&document, Some(config.revision)).await {
-            Ok(true) => self.written(document).await,
+            Ok(true) => self.answer_when_visible(document).await,
             Ok(false) => CommandReply::text(409, ""),
             Err(error) => unreachable_store(&error),
         }
@@ -225,13 +225,13 @@ impl CommandRunner {
             return CommandReply::text(400, problem);
         }
         match self.dcs.put_config(&document).await {
-            Ok(()) => self.written(document).await,
+            Ok(()) => self.answer_when_visible(document).await,
             Err(error) => CommandReply::text(502, format!("the configuration was not written: {error}")),
         }
     }
 
     /// Answers when this node sees the new document, so that the next `GET` returns it.
-    async fn written(&self, document: Value) -> CommandReply {
+    async fn answer_when_visible(&self, document: Value) -> CommandReply {
         let mut seen = self.seen.clone();
         let shows = |seen: &WatchedView| {
             let config = seen.view.as_ref().and_then(|view| view.config.as_ref());
@@ -268,7 +268,7 @@ impl CommandRunner {
         match self.promises.give(&wish, &view, status.settings.ttl, leads).await {
             Ok(promise) => {
                 if !wish.is_for_vote() {
-                    self.promises.told(body);
+                    self.promises.store_slots(body);
                 }
                 CommandReply { lsn: position(&status), promise, ..CommandReply::text(200, "Accepted") }
             }

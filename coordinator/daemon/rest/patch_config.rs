@@ -75,7 +75,7 @@ impl ConfigTrial {
     pub async fn refusal(&self, before: &Value, after: &Value, alone: bool) -> Option<String> {
         let node = Arc::new(self.source.load().ok()?.node);
         let paths = crate::settings::paths(&node);
-        let installed = parameters::of_programs(&paths).await.ok()?;
+        let installed = parameters::installed_version(&paths).await.ok()?;
         let settings = |document: &Value| {
             let cluster = Arc::new(ClusterConfig::from_document(document).0);
             Settings::new(Arc::clone(&node), cluster, installed)
@@ -99,7 +99,7 @@ impl ConfigTrial {
                 return Some(format!("{why}; nothing was changed"));
             }
             let fitted = async |mut conf: Conf| {
-                let fitted = catalog.fit(&paths, &mut conf.parameters).await;
+                let fitted = catalog.make_valid(&paths, &mut conf.parameters).await;
                 fitted.ok().map(|_| conf)
             };
             let (old, new) = (fitted(old).await?, fitted(new).await?);

@@ -57,7 +57,7 @@ impl RunnerFixture {
             status: status.clone(),
             seen: no_view,
             node,
-            look: None,
+            refresh: None,
             recollection: Default::default(),
         };
         let settings = ServerSettings { listen: "127.0.0.1:0".to_owned(), ..ServerSettings::default() };
@@ -308,22 +308,22 @@ async fn a_failing_store_is_told_as_it_is() {
     let at = "2099-11-20T09:04:00+00:00";
     let mut watched = fixture.dcs.follow().1;
     watched.wait_for(|seen| seen.view.is_some()).await.unwrap();
-    fixture.faults.plant(RequestKind::Load, RequestFault::Unreachable);
+    fixture.faults.add_fault(RequestKind::Load, RequestFault::Unreachable);
     let (code, told) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": 20}))).await;
     assert_eq!(code, 503);
     assert!(told.contains("nothing was changed"), "{told}");
-    fixture.faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    fixture.faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     let (code, told) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": 20}))).await;
     assert_eq!(code, 503);
     assert!(told.contains("look at the cluster"), "{told}");
-    fixture.faults.plant(RequestKind::Write, RequestFault::Refuse);
+    fixture.faults.add_fault(RequestKind::Write, RequestFault::Refuse);
     let (code, told) = fixture.reply(RestCommand::PutConfig(json!({"ttl": 25}))).await;
     assert_eq!(code, 502);
     assert!(told.contains("not written"), "{told}");
-    fixture.faults.plant(RequestKind::Write, RequestFault::LoseRequest);
+    fixture.faults.add_fault(RequestKind::Write, RequestFault::LoseRequest);
     let lost = fixture.reply(switchover(Some("a"), Some("b"), Some(at))).await;
     assert_eq!(lost, (503, "failed to write failover key into DCS".to_owned()));
-    fixture.faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    fixture.faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     let written = fixture.reply(switchover(Some("a"), Some("b"), Some(at))).await;
     assert_eq!(written, (202, "Switchover scheduled".to_owned()), "the store was asked what became of it");
     assert_eq!(fixture.faults.waiting(), 0);

@@ -104,7 +104,7 @@ impl Settings {
     }
 
     /// Keeps the old address, because a running server changes it only when it is restarted.
-    pub fn keep_place(&mut self, before: &Self) {
+    pub fn keep_address(&mut self, before: &Self) {
         if self.node.postgresql.listen != before.server.listen {
             self.server = before.server.clone();
         }
@@ -116,7 +116,7 @@ impl Settings {
     }
 
     /// Reads the address of a new server.
-    pub fn locate(&mut self) {
+    pub fn read_address(&mut self) {
         self.server = LocalConnection::of(&self.node, &self.postgres, &self.paths);
     }
 
@@ -126,7 +126,7 @@ impl Settings {
         ThisNode {
             name: self.node.name.clone(),
             tags: self.node.tags.clone(),
-            withheld: config::withheld(&self.cluster),
+            leader_obstacles: config::leader_obstacles(&self.cluster),
             bootstrap: if may_bootstrap { BootstrapPermission::Initdb } else { BootstrapPermission::Never },
             restores: self
                 .postgres
@@ -155,7 +155,7 @@ impl Settings {
     }
 
     /// Roles that may still log in while clients may not.
-    pub fn kept(&self) -> AllowedRoles {
+    pub fn always_allowed_roles(&self) -> AllowedRoles {
         let postgresql = &self.node.postgresql;
         AllowedRoles {
             superuser: postgresql.roles.superuser.username.clone(),
@@ -251,7 +251,7 @@ impl Settings {
         let mut conf = self.conf(role_of_standby(upstream));
         conf.kept.clear();
         conf.parameters.extend(self.standby_names().map(|names| (STANDBY_NAMES.to_owned(), names)));
-        let raised = conf::raise(&mut conf.parameters, limits);
+        let raised = conf::raise_to_primary(&mut conf.parameters, limits);
         let source = upstream.filter(|upstream| !upstream.host.is_empty()).map(|upstream| {
             let target = self.source(&upstream.host, upstream.port);
             let krbsrvname = self.node.postgresql.krbsrvname.as_deref();
@@ -279,7 +279,7 @@ impl Settings {
         let leads = upstream.is_some_and(|upstream| upstream.member.is_none());
         let theirs = self.postgres.recovery.standby_leader.clone();
         recovery.extend(theirs.into_iter().filter(|(name, _)| leads || name == "restore_command"));
-        conf.recovery = Some(conf::recovery(followed, &recovery, self.version));
+        conf.recovery = Some(conf::recovery_settings(followed, &recovery, self.version));
         (conf, raised)
     }
 }
@@ -346,7 +346,7 @@ pub fn shown(host: &str, port: u16) -> String {
 pub const WAY_OUT: &str = "set restapi.authentication on every member";
 
 /// Why REST accepts changes without a login. `None` if a login is required.
-pub fn open_because(rest: &RestApiConfig, view: Option<&ClusterView>) -> Option<String> {
+pub fn why_without_login(rest: &RestApiConfig, view: Option<&ClusterView>) -> Option<String> {
     if rest.has_login() {
         return None;
     }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
 
-use config::hba::{RequiredLogin, keeps_out};
+use config::hba::{RequiredLogin, rejects};
 
 use super::Settings;
 use crate::postgres::conf::Conf;
@@ -22,7 +22,7 @@ pub fn refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<String> 
         false => sources(&target.host, target.port).into_iter().map(Some).collect(),
     };
     let out = |address: Option<IpAddr>| {
-        keeps_out(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
+        rejects(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
     };
     if !addresses.is_empty() && addresses.iter().all(|address| out(*address)) {
         let line = match addresses.first().copied().flatten() {

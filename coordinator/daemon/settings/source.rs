@@ -54,7 +54,7 @@ impl ConfigSource {
             tracing::warn!("{warning:#}");
         }
         let mut node = loaded.node;
-        for refused in keep(before, &mut node) {
+        for refused in keep_fixed_settings(before, &mut node) {
             tracing::error!("{refused}");
         }
         log::change_level(node.log.level);
@@ -62,7 +62,7 @@ impl ConfigSource {
     }
 
     /// A copy of the source without the REST server.
-    pub fn again(&self) -> Self {
+    pub fn without_server(&self) -> Self {
         Self { path: self.path.clone(), environment: self.environment.clone(), server: None }
     }
 
@@ -122,7 +122,7 @@ pub fn unmark_managed(paths: &Paths) -> std::io::Result<()> {
 }
 
 /// Restores the fixed settings in `node`. Returns one sentence for each refused change.
-pub fn keep(before: &NodeConfig, node: &mut NodeConfig) -> Vec<String> {
+pub fn keep_fixed_settings(before: &NodeConfig, node: &mut NodeConfig) -> Vec<String> {
     let mut refused = Vec::new();
     if node.name != before.name || node.scope != before.scope || node.namespace != before.namespace {
         refused.push(
@@ -262,7 +262,7 @@ mod tests {
     fn a_refused_data_directory_leaves_every_path_as_it_was() {
         let before = read("/srv/demo/n3", "");
         let mut node = read("/srv/other/n1", "  parameters: {work_mem: 8MB}\n");
-        let refused = keep(&before, &mut node);
+        let refused = keep_fixed_settings(&before, &mut node);
         assert!(matches!(&refused[..], [one] if one.contains("postgresql.data_dir")), "{refused:?}");
         assert_eq!(settings::paths(&node), settings::paths(&before));
         assert_eq!(node.matriarch, before.matriarch);
@@ -272,19 +272,19 @@ mod tests {
     fn files_are_not_written_where_the_running_server_does_not_read_them() {
         let before = read("/srv/demo/n3", "");
         let mut node = read("/srv/demo/n3", "  config_dir: /etc/other\n  config_base_name: main\n");
-        assert_eq!(keep(&before, &mut node).len(), 2);
+        assert_eq!(keep_fixed_settings(&before, &mut node).len(), 2);
         assert_eq!(settings::paths(&node).conf(), Path::new("/srv/demo/n3/postgresql.conf"));
-        assert_eq!(keep(&before, &mut read("/srv/demo/n3", "")), Vec::<String>::new());
+        assert_eq!(keep_fixed_settings(&before, &mut read("/srv/demo/n3", "")), Vec::<String>::new());
     }
 
     #[test]
     fn of_the_log_only_the_level_changes() {
         let before = read("/srv/demo/n3", "");
         let mut louder = read("/srv/demo/n3", "log: {level: debug}\n");
-        assert_eq!(keep(&before, &mut louder), Vec::<String>::new());
+        assert_eq!(keep_fixed_settings(&before, &mut louder), Vec::<String>::new());
         assert_eq!(louder.log.level, config::LogLevel::Debug);
         let mut json = read("/srv/demo/n3", "log: {type: json}\n");
-        assert!(keep(&before, &mut json).concat().contains("restarted"));
+        assert!(keep_fixed_settings(&before, &mut json).concat().contains("restarted"));
         assert_eq!(json.log, before.log);
     }
 
@@ -308,12 +308,12 @@ mod tests {
         };
         let before = raft("one", "'10.0.0.2:2222'");
         let said = |mut now: NodeConfig| {
-            let said = keep(&before, &mut now);
+            let said = keep_fixed_settings(&before, &mut now);
             assert_eq!(now.store, before.store, "what is used stays what is compared with");
             said.join("\n")
         };
         let mut password = raft("two", "'10.0.0.2:2222'");
-        assert_eq!(keep(&before, &mut password), Vec::<String>::new());
+        assert_eq!(keep_fixed_settings(&before, &mut password), Vec::<String>::new());
         assert_eq!(password.store, raft("two", "'10.0.0.2:2222'").store, "a password counts at once");
         assert_eq!(said(raft("one", "'10.0.0.2:2222'")), "");
         let partners = said(raft("one", "'10.0.0.3:2222'"));
@@ -321,7 +321,10 @@ mod tests {
         let another = said(with_store("etcd3: {host: '127.0.0.1:2379'}"));
         assert!(another.contains("etcd3 instead of raft"), "{another}");
         let mut moved = with_store("etcd3: {host: '127.0.0.9:2379'}");
-        assert_eq!(keep(&with_store("etcd3: {host: '127.0.0.1:2379'}"), &mut moved), Vec::<String>::new());
+        assert_eq!(
+            keep_fixed_settings(&with_store("etcd3: {host: '127.0.0.1:2379'}"), &mut moved),
+            Vec::<String>::new()
+        );
         assert!(moved.store.unwrap().place().contains("127.0.0.9"), "etcd's settings count at once");
     }
 }

@@ -12,8 +12,8 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::data_dir;
-use crate::lease::chain;
-use crate::postgres::{Paths, files, initdb, off_loop};
+use crate::lease::error_chain;
+use crate::postgres::{Paths, files, initdb, run_blocking};
 
 /// Locks the data directory, so that no second daemon uses it. The kernel releases the lock when
 /// the process ends.
@@ -82,11 +82,11 @@ fn rename_former_quarantine(paths: &Paths, quarantine: &Path) -> std::io::Result
 ///
 /// # Errors
 /// If a directory is partly moved and the move cannot be finished. Postgres must not start on it.
-pub async fn tidy(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Result<()> {
+pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Result<()> {
     let (of, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
-    let moved = off_loop(move || {
+    let moved = run_blocking(move || {
         rename_former_quarantine(&of, &quarantine)?;
-        data_dir::audit::complain(&of);
+        data_dir::audit::warn_if_damaged(&of);
         data_dir::audit::complete_interrupted(&of, &quarantine, &me).map_err(std::io::Error::other)
     })
     .await;
@@ -94,14 +94,14 @@ pub async fn tidy(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Re
         tracing::warn!("an interrupted move of a data directory was finished: it is in {}", entry.display());
     }
     let of = paths.clone();
-    let left = off_loop(move || {
+    let left = run_blocking(move || {
         // The file contains a password.
         files::remove(&initdb::password_file(&of))?;
         data_dir::discard_leftovers(&of).map_err(std::io::Error::other)
     });
     if let Err(error) = left.await {
         // A later initdb or clone tries again.
-        tracing::warn!("what an interrupted initdb or clone left stays for now: {}", chain(&error));
+        tracing::warn!("what an interrupted initdb or clone left stays for now: {}", error_chain(&error));
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ mod tests {
         std::fs::create_dir_all(former.join("entry/data")).unwrap();
         std::fs::write(former.join("entry/ticket.json"), "{}").unwrap();
         for _ in 0..2 {
-            tidy(&paths, &quarantine, &NodeName::new("n1").unwrap()).await.unwrap();
+            clean_up(&paths, &quarantine, &NodeName::new("n1").unwrap()).await.unwrap();
             assert!(quarantine.join("entry/data").is_dir() && former.join("entry/data").is_dir());
         }
         assert!(former.symlink_metadata().unwrap().is_symlink());
@@ -142,9 +142,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
         std::fs::write(initdb::password_file(&paths), "secret").unwrap();
-        let room = data_dir::make_room(&paths).unwrap();
+        let room = data_dir::create_empty(&paths).unwrap();
         std::fs::write(room.path().join("PG_VERSION"), "15").unwrap();
-        tidy(&paths, &dir.path().join("pg.quarantine"), &NodeName::new("n1").unwrap()).await.unwrap();
+        clean_up(&paths, &dir.path().join("pg.quarantine"), &NodeName::new("n1").unwrap()).await.unwrap();
         assert!(!initdb::password_file(&paths).exists() && !room.path().exists());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -18,12 +18,12 @@ use tokio::sync::{mpsc, watch};
 use super::StartupChecks;
 use crate::log::retries::{Retries, STORE};
 use crate::postgres::process;
-use crate::postgres::{Paths, off_loop};
+use crate::postgres::{Paths, run_blocking};
 
 /// The server starts after this time, because the store usually answers at once.
-const LATER: Duration = Duration::from_millis(500);
+const START_DELAY: Duration = Duration::from_millis(500);
 /// Interval at which the status is updated.
-const PACE: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The server and the status of the waiting node.
 pub struct EarlyRest {
@@ -60,7 +60,7 @@ impl EarlyRest {
     }
 
     /// Notes what the node waits for, and what the operator can do.
-    pub fn waits(&self, cause: &str, way_out: &str) {
+    pub fn note_wait(&self, cause: &str, way_out: &str) {
         self.retries.state(STORE, Some(cause.to_owned()), way_out);
         let because = match self.is_new {
             true => Reason::NotTakenOver(format!("it waits for {cause}")).to_string(),
@@ -77,12 +77,12 @@ impl EarlyRest {
 
     /// Serves REST until this future is dropped, which frees the port.
     pub async fn serve(&self) -> Infallible {
-        tokio::time::sleep(LATER).await;
+        tokio::time::sleep(START_DELAY).await;
         let inputs = ServerInputs {
             status: self.status.subscribe(),
             seen: watch::Sender::new(WatchedView::default()).subscribe(),
             node: self.node.clone(),
-            look: None,
+            refresh: None,
             recollection: RecentDecisions::default(),
         };
         let opened = match self.port.as_ref().and_then(|port| port.try_clone().ok()) {
@@ -92,7 +92,7 @@ impl EarlyRest {
         match opened {
             Ok(server) => {
                 let end = watch::Sender::new(false);
-                tokio::join!(server.run(end.subscribe()), self.keep_fresh());
+                tokio::join!(server.run(end.subscribe()), self.update_status());
             }
             // The start fails with this error as soon as the store answers.
             Err(error) => tracing::warn!("REST does not answer while this node waits: {error}"),
@@ -100,10 +100,10 @@ impl EarlyRest {
         std::future::pending().await
     }
 
-    async fn keep_fresh(&self) {
+    async fn update_status(&self) {
         loop {
             let paths = self.paths.clone();
-            let found = off_loop(move || {
+            let found = run_blocking(move || {
                 let runs = matches!(process::find(&paths), Ok(process::FoundProcesses::Running(_)));
                 Ok((runs, paths.data_dir.join("PG_VERSION").exists()))
             });
@@ -112,7 +112,7 @@ impl EarlyRest {
             self.status.send_modify(|status| {
                 let status = Arc::make_mut(status);
                 (status.postgres.checked_at, status.last_cycle) = (now, now);
-                status.retrying = self.retries.told(now);
+                status.retrying = self.retries.reported(now);
                 if let Ok((runs, has_data)) = found {
                     // Without a session, the role of a running server is not known.
                     status.postgres.state =
@@ -121,7 +121,7 @@ impl EarlyRest {
                         if has_data { PostgresRole::Replica } else { PostgresRole::Uninitialized };
                 }
             });
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(UPDATE_INTERVAL).await;
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::node::{Node, NodeParts, peers};
 use crate::os::systemd::Signal;
 use crate::os::{malloc, systemd};
 use crate::postgres::parameters::ParameterCatalog;
-use crate::postgres::{Paths, off_loop, parameters};
+use crate::postgres::{Paths, parameters, run_blocking};
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
 use crate::settings::source::ConfigSource;
@@ -46,9 +46,9 @@ use crate::{log, rest, settings, store};
 /// How long a running primary may continue while the store does not answer.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for an answer of another node with the same name. A busy host answers late.
-const PROBE: Duration = Duration::from_secs(10);
+const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first cycle waits for the fencer.
-const GUARD: Duration = Duration::from_secs(1);
+const FENCER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long open REST requests may continue after the node has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -59,10 +59,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let source = ConfigSource::new(path);
     let mut loaded = source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?;
-    loaded.warnings.extend(config::open_files(path));
+    loaded.warnings.extend(config::readable_files(path));
     let elsewhere = loaded.node.log.dir.is_some();
     let log = log::start(&loaded.node.log)?;
-    let ended = live(loaded, source).await.or_else(|error| {
+    let ended = run_daemon(loaded, source).await.or_else(|error| {
         tracing::error!(target: log::CRITICAL, "{error:#}");
         // Also print the error to stderr, where the operator sees it first.
         if elsewhere { Err(error) } else { Ok(1) }
@@ -71,7 +71,7 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     ended
 }
 
-async fn live(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32> {
+async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning:#}");
     }
@@ -81,14 +81,14 @@ async fn live(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Result<i32>
     }
     tracing::info!("matriarch {} for {} of cluster {}", api::MATRIARCH_VERSION, node.name, node.scope);
     let paths = settings::paths(&node);
-    let version = parameters::of_programs(&paths).await?;
+    let version = parameters::installed_version(&paths).await?;
     let catalog = ParameterCatalog::read(&paths).await?;
     let signals = systemd::listen()?;
 
     let _alone = data_dir_lock::lock(&paths)?;
-    data_dir_lock::tidy(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
+    data_dir_lock::clean_up(&paths, &node.matriarch.quarantine_dir, &node.name).await?;
     let post = FencerLaunch::new(&paths).context("finding the folder of this program")?;
-    let rest_port = off_loop(move || Ok(rest_port::former(&post))).await?;
+    let rest_port = run_blocking(move || Ok(rest_port::inherited_listener(&post))).await?;
 
     let (known, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
     let is_new = crate::node::takeover::is_new(&paths, &node.scope);
@@ -139,7 +139,7 @@ struct StartupChecks {
 }
 
 async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
-    let Some((dcs, view)) = wait_for_store::store(&mut found, &retries).await? else { return Ok(0) };
+    let Some((dcs, view)) = wait_for_store::wait(&mut found, &retries).await? else { return Ok(0) };
     let StartupChecks {
         node,
         connection,
@@ -165,13 +165,13 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
 
     let (cluster, warned) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
     let settings = Arc::new(Settings::new(node.clone(), Arc::new(cluster), version));
-    announce(&settings);
-    dcs.set_patience(settings.cluster.retry_timeout);
+    log_warnings(&settings);
+    dcs.set_timeout(settings.cluster.retry_timeout);
     let (mut background, (follow, seen)) = (JoinSet::new(), dcs.follow());
     background.spawn(follow);
-    background.spawn(malloc::give_back());
+    background.spawn(malloc::trim_regularly());
     background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
-    let lease = lease_thread(&node, &settings, &connection).await?;
+    let lease = start_lease_thread(&node, &settings, &connection).await?;
     let (recorder, recollection) = recorder(&node, &retries)?;
     let (saved_memory, promises) =
         (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
@@ -221,11 +221,11 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
 }
 
 /// Logs warnings about the settings.
-fn announce(settings: &Settings) {
+fn log_warnings(settings: &Settings) {
     for warning in &settings.postgres.warnings {
         tracing::warn!("{warning:#}");
     }
-    for why in settings.myself().withheld {
+    for why in settings.myself().leader_obstacles {
         tracing::warn!("this node only follows and never leads: {why}");
     }
 }
@@ -252,7 +252,7 @@ fn promises(settings: &Settings, view: &ClusterView) -> Arc<Promises> {
 }
 
 /// Starts the lease thread, and waits a short time for its fencer.
-async fn lease_thread(
+async fn start_lease_thread(
     node: &NodeConfig,
     settings: &Settings,
     connection: &StoreConnection,
@@ -262,14 +262,14 @@ async fn lease_thread(
         connection: connection.clone(),
         keys: ClusterKeys::new(&node.namespace, &node.scope),
         ttl: settings.cluster.ttl,
-        patience: settings.cluster.retry_timeout,
+        time_limit: settings.cluster.retry_timeout,
         paths: settings.paths.clone(),
-        post: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
+        fencer: FencerLaunch::new(&settings.paths).context("finding the folder of this program")?,
     })?;
-    lease.guarded(GUARD).await;
+    lease.wait_for_fencer(FENCER_TIMEOUT).await;
     // The first decision must know if a required firewall can be used.
-    lease.flags.fence.set_firewall(firewall::wanted(settings));
-    lease.flags.fence.test_firewall(GUARD).await;
+    lease.flags.fencer.set_firewall(firewall::wanted(settings));
+    lease.flags.fencer.test_firewall(FENCER_TIMEOUT).await;
     Ok(lease)
 }
 
@@ -314,7 +314,7 @@ impl RestParts<'_> {
             status: status_seen.clone(),
             seen: seen.clone(),
             node: to_desk,
-            look: Some(Arc::clone(&refresh)),
+            refresh: Some(Arc::clone(&refresh)),
             recollection,
         };
         let settings = api::server::ServerSettings::from(&node.restapi);
@@ -322,7 +322,7 @@ impl RestParts<'_> {
             Some(former) => RestServer::resume(&settings, inputs, former)?,
             None => RestServer::bind(&settings, inputs)?,
         };
-        lease.flags.fence.keep_rest_port(server.socket().ok());
+        lease.flags.fencer.keep_rest_port(server.socket().ok());
         server.ask_members_with(client.clone());
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
@@ -341,7 +341,7 @@ impl RestParts<'_> {
                 paths: paths.clone(),
                 quarantine: node.matriarch.quarantine_dir.clone(),
             },
-            trial: Some(rest::ConfigTrial { source: Arc::new(source.again()) }),
+            trial: Some(rest::ConfigTrial { source: Arc::new(source.without_server()) }),
         };
         background.spawn(desk.run());
         let quarantine_worker = QuarantineWorker::new(quarantine_tasks);
@@ -369,7 +369,7 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestCl
     let Some(url) = view.members.get(&node.name).and_then(|member| member.api_url.as_deref()) else {
         return Ok(());
     };
-    let answer = match client.ask("GET", url, None, PROBE).await {
+    let answer = match client.ask("GET", url, None, DUPLICATE_PROBE_TIMEOUT).await {
         Ok(answer) => answer,
         Err(error) => {
             if !is_refused(&error) {
@@ -432,7 +432,7 @@ pub fn version_text() -> String {
 ///
 /// # Errors
 /// If another provider is already installed.
-pub fn crypto() -> anyhow::Result<()> {
+pub fn install_tls_provider() -> anyhow::Result<()> {
     rustls::crypto::ring::default_provider()
         .install_default()
         .map_err(|_| anyhow::anyhow!("two cryptographic providers were installed"))
@@ -455,7 +455,7 @@ mod tests {
         let silent = client.ask("GET", &url, None, Duration::from_millis(200)).await.unwrap_err();
         assert!(!is_refused(&silent), "{silent}");
         drop(listener);
-        let gone = client.ask("GET", &url, None, PROBE).await.unwrap_err();
+        let gone = client.ask("GET", &url, None, DUPLICATE_PROBE_TIMEOUT).await.unwrap_err();
         assert!(is_refused(&gone), "{gone}");
     }
 }

@@ -10,20 +10,20 @@ use config::StoreConfig;
 use dcs::{ClusterKeys, ClusterView, Dcs, Moment, StoreError};
 
 use super::early_rest::EarlyRest;
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
 use crate::os::systemd::Signal;
 use crate::postgres::controldata::{self, DbState};
 use crate::postgres::process::{self, FoundProcesses};
 use crate::postgres::start_stop::{self, ShutdownMode};
-use crate::postgres::{Paths, off_loop};
+use crate::postgres::{Paths, run_blocking};
 use crate::store::StoreConnection;
 
 /// Pause between two tries.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for one try.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Name of this work in the list of retries.
 const STOP: &str = "stop Postgres, which takes writes without a lease";
 
@@ -32,7 +32,7 @@ const STOP: &str = "stop Postgres, which takes writes without a lease";
 ///
 /// # Errors
 /// If the store refuses this node permanently.
-pub(super) async fn store(
+pub(super) async fn wait(
     found: &mut super::StartupChecks,
     retries: &Retries,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
@@ -120,7 +120,7 @@ async fn keep_trying(
 ) -> anyhow::Result<(Dcs, ClusterView)> {
     if let StoreConnection::Nowhere(lines) = &connection {
         tracing::error!("{lines}");
-        rest.waits(
+        rest.note_wait(
             "a store, and the configuration names none",
             "write the section raft or etcd3, as the log of this node shows, and start matriarch again",
         );
@@ -129,53 +129,56 @@ async fn keep_trying(
     let mut said = RateLimit::default();
     loop {
         let reached = tokio::select! {
-            reached = look(&connection, keys) => reached,
+            reached = try_once(&connection, keys) => reached,
             why = connection.ended() => bail!("{} has ended: {why}", connection.names().0),
         };
         match reached {
             Ok(reached) => return Ok(reached),
-            Err(StoreObstacle::Final(why)) => bail!(why),
-            Err(StoreObstacle::Passing(why)) => {
-                rest.waits(&why, connection.way_out());
+            Err(StoreObstacle::Permanent(why)) => bail!(why),
+            Err(StoreObstacle::Temporary(why)) => {
+                rest.note_wait(&why, connection.way_out());
                 // Ignore digits, because the waiting time is different in each message.
                 let gist: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
-                if said.rare(&gist, Moment::now()) {
+                if said.allows_rarely(&gist, Moment::now()) {
                     tracing::warn!("waiting on {why}{}", connection.advice());
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Why the store cannot be used.
 enum StoreObstacle {
     /// Try again later.
-    Passing(String),
+    Temporary(String),
     /// This configuration cannot work.
-    Final(String),
+    Permanent(String),
 }
 
-async fn look(connection: &StoreConnection, keys: &ClusterKeys) -> Result<(Dcs, ClusterView), StoreObstacle> {
+async fn try_once(
+    connection: &StoreConnection,
+    keys: &ClusterKeys,
+) -> Result<(Dcs, ClusterView), StoreObstacle> {
     let (store, section) = connection.names();
     let asked = async {
-        let dcs = connection.connect(keys.clone(), PATIENCE).await?;
+        let dcs = connection.connect(keys.clone(), TIMEOUT).await?;
         let view = dcs.load().await?;
         Ok::<_, StoreError>((dcs, view))
     };
     let (dcs, view) = asked.await.map_err(|error| match error {
-        StoreError::Auth(why) if why.contains("permission denied") => StoreObstacle::Final(format!(
+        StoreError::Auth(why) if why.contains("permission denied") => StoreObstacle::Permanent(format!(
             "{store} lets this node in, and does not let it read its cluster's keys ({why}): give the user of the section {section} \
              the rights (etcdctl role grant-permission ROLE --prefix=true readwrite {})",
             keys.prefix()
         )),
-        StoreError::Auth(why) => StoreObstacle::Final(format!(
+        StoreError::Auth(why) => StoreObstacle::Permanent(format!(
             "{store} refused user and password ({why}): correct them in the section {section}"
         )),
-        error => StoreObstacle::Passing(format!("{store}{}: {}", connection.place(), chain(&error))),
+        error => StoreObstacle::Temporary(format!("{store}{}: {}", connection.address(), error_chain(&error))),
     })?;
     if view.is_closed() {
-        return Err(StoreObstacle::Final(format!(
+        return Err(StoreObstacle::Permanent(format!(
             "this cluster has moved to another store, and this node's configuration still names {store}: correct the \
              section {section}, as on the other nodes"
         )));
@@ -188,7 +191,7 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
     let mut said = false;
     loop {
         let of = paths.clone();
-        let found = off_loop(move || {
+        let found = run_blocking(move || {
             let head = controldata::head(&of.data_dir);
             let primary = head.is_none_or(|head| head.state == DbState::InProduction);
             let found = process::find(&of).map_err(std::io::Error::other)?;
@@ -205,12 +208,12 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
                 if !said {
                     tracing::error!("Postgres is stopped: {why}");
                 }
-                start_stop::stop(paths, &postmaster, ShutdownMode::Fast, PATIENCE)
+                start_stop::stop(paths, &postmaster, ShutdownMode::Fast, TIMEOUT)
                     .await
                     .map(drop)
-                    .map_err(|error| chain(&error))
+                    .map_err(|error| error_chain(&error))
             }
-            Err(error) => Err(chain(&error)),
+            Err(error) => Err(error_chain(&error)),
         };
         match done {
             Ok(()) => return retries.succeeded(STOP),
@@ -225,6 +228,6 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
             }
         }
         said = true;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -48,7 +48,7 @@ impl Dcs {
         claim: TimelineClaim,
     ) -> Result<AcquireResult, StoreError> {
         // Boxed here and below, because the futures are large.
-        let sent = Box::pin(self.fresh(session)).await?;
+        let sent = Box::pin(self.last_renewal(session)).await?;
         let key = self.path(&RecordKey::Leader);
         let txn = Txn {
             when: vec![Condition::Absent(key.clone()), self.unclaimed(claim)],
@@ -87,11 +87,11 @@ impl Dcs {
     }
 
     /// Returns when the session was last renewed. Renews it first if that was more than ttl/4 ago.
-    pub(crate) async fn fresh(&self, session: &StoreSession) -> Result<Moment, StoreError> {
+    pub(crate) async fn last_renewal(&self, session: &StoreSession) -> Result<Moment, StoreError> {
         let sent = session.renewed();
         if Moment::now().since(sent) > session.ttl() / 4 {
             // We are not the leader yet, so the renewal may take as long as the next request.
-            self.renew_within(session, self.patience()).await
+            self.renew_within(session, self.timeouts()).await
         } else {
             Ok(sent)
         }

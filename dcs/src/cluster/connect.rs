@@ -16,7 +16,7 @@ use crate::store::raft::{EmbeddedMember, RaftStore, StoreMember};
 
 impl Dcs {
     /// Prepares a connection to the store, without sending a request. If the store is down, the
-    /// first request fails. `patience` is the timeout of all requests except renewals
+    /// first request fails. `time_limit` is the timeout of all requests except renewals
     /// (`retry_timeout`).
     ///
     /// # Errors
@@ -24,13 +24,13 @@ impl Dcs {
     pub async fn connect(
         store: &StoreConfig,
         keys: ClusterKeys,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Self, StoreError> {
         let backend = match store {
             StoreConfig::Etcd(etcd) => Backend::Etcd(EtcdStore::new(etcd).await?),
             StoreConfig::Raft(raft) => Backend::Raft(RaftStore::remote(raft)?),
         };
-        Ok(Self::over(backend, keys, patience))
+        Ok(Self::over(backend, keys, time_limit))
     }
 
     /// Like [`Dcs::connect`], with faults for tests.
@@ -40,7 +40,7 @@ impl Dcs {
     pub async fn connect_faulty(
         store: &StoreConfig,
         keys: ClusterKeys,
-        patience: Duration,
+        time_limit: Duration,
         faults: FaultQueue,
     ) -> Result<Self, StoreError> {
         let backend = match store {
@@ -51,13 +51,13 @@ impl Dcs {
                 Backend::FaultyRaft(FaultyStore { store: RaftStore::remote(raft)?, faults })
             }
         };
-        Ok(Self::over(backend, keys, patience))
+        Ok(Self::over(backend, keys, time_limit))
     }
 
     /// Connects to the built-in Raft store through the member in this process.
     #[must_use]
-    pub fn embedded(member: &EmbeddedMember, keys: ClusterKeys, patience: Duration) -> Self {
-        Self::over(Backend::Raft(RaftStore::local(member)), keys, patience)
+    pub fn embedded(member: &EmbeddedMember, keys: ClusterKeys, time_limit: Duration) -> Self {
+        Self::over(Backend::Raft(RaftStore::local(member)), keys, time_limit)
     }
 
     /// Like [`Dcs::embedded`], with faults for tests.
@@ -65,13 +65,13 @@ impl Dcs {
     pub fn embedded_faulty(
         member: &EmbeddedMember,
         keys: ClusterKeys,
-        patience: Duration,
+        time_limit: Duration,
         faults: FaultQueue,
     ) -> Self {
         Self::over(
             Backend::FaultyRaft(FaultyStore { store: RaftStore::local(member), faults }),
             keys,
-            patience,
+            time_limit,
         )
     }
 
@@ -80,7 +80,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Refused`] if another store is used.
     pub async fn store_members(&self) -> Result<Vec<StoreMember>, StoreError> {
-        self.backend().raft()?.members(self.patience()).await
+        self.backend().raft()?.members(self.timeouts()).await
     }
 
     /// Allows a new member at this address to join the Raft store. It joins when it starts with an
@@ -89,7 +89,7 @@ impl Dcs {
     /// # Errors
     /// [`StoreError::Unknown`] if the result is unknown; you can try again.
     pub async fn admit_store_member(&self, address: &Address) -> Result<(), StoreError> {
-        self.backend().raft()?.admit(&address.to_string(), self.patience()).await
+        self.backend().raft()?.add_member(&address.to_string(), self.timeouts()).await
     }
 
     /// Removes a member from the Raft store for good, by its address or ID. Refused if the
@@ -99,13 +99,13 @@ impl Dcs {
     /// [`StoreError::Refused`] with the reason. [`StoreError::Unknown`] if the result is unknown:
     /// list the members.
     pub async fn remove_store_member(&self, member: &str, force: bool) -> Result<(), StoreError> {
-        self.backend().raft()?.expel(member, force, self.patience()).await
+        self.backend().raft()?.remove_member(member, force, self.timeouts()).await
     }
 
     /// Creates a cluster in a store in memory, for tests and simulations.
     #[must_use]
-    pub fn in_memory(memory: MemoryStore, keys: ClusterKeys, patience: Duration) -> Self {
-        Self::over(Backend::Memory(memory), keys, patience)
+    pub fn in_memory(memory: MemoryStore, keys: ClusterKeys, time_limit: Duration) -> Self {
+        Self::over(Backend::Memory(memory), keys, time_limit)
     }
 
     /// Like [`Dcs::in_memory`], with faults.
@@ -113,9 +113,9 @@ impl Dcs {
     pub fn in_faulty_memory(
         memory: MemoryStore,
         keys: ClusterKeys,
-        patience: Duration,
+        time_limit: Duration,
         faults: FaultQueue,
     ) -> Self {
-        Self::over(Backend::FaultyMemory(FaultyStore { store: memory, faults }), keys, patience)
+        Self::over(Backend::FaultyMemory(FaultyStore { store: memory, faults }), keys, time_limit)
     }
 }

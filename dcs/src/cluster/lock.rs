@@ -36,12 +36,12 @@ impl Dcs {
     /// Any error of the store. The lock may then still be held.
     pub async fn wait_for_lock(&self) -> Result<(), StoreError> {
         let (backend, key) = (self.backend(), self.path(&RecordKey::ClusterLock));
-        let patience = self.patience();
-        let found = backend.load(&key, patience).await?;
+        let time_limit = self.timeouts();
+        let found = backend.load(&key, time_limit).await?;
         if !found.records.iter().any(|record| record.key == key) {
             return Ok(());
         }
-        let mut watch = backend.watch(&key, Revision(found.revision.0 + 1), patience).await?;
+        let mut watch = backend.watch(&key, Revision(found.revision.0 + 1), time_limit).await?;
         loop {
             let ended =
                 |event: &WatchEvent| matches!(event, WatchEvent::Delete { key: gone, .. } if *gone == key);

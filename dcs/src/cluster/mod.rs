@@ -36,7 +36,7 @@ struct DcsInner {
     backend: Backend,
     keys: ClusterKeys,
     /// The timeout of requests, in milliseconds.
-    patience: AtomicU64,
+    time_limit: AtomicU64,
     seen: watch::Sender<WatchedView>,
 }
 
@@ -51,16 +51,16 @@ pub enum GuardedWrite {
 }
 
 impl Dcs {
-    pub(crate) fn over(backend: Backend, keys: ClusterKeys, patience: Duration) -> Self {
+    pub(crate) fn over(backend: Backend, keys: ClusterKeys, time_limit: Duration) -> Self {
         let seen = watch::Sender::new(WatchedView::default());
-        let dcs = Self(Arc::new(DcsInner { backend, keys, patience: AtomicU64::new(0), seen }));
-        dcs.set_patience(patience);
+        let dcs = Self(Arc::new(DcsInner { backend, keys, time_limit: AtomicU64::new(0), seen }));
+        dcs.set_timeout(time_limit);
         dcs
     }
 
     /// Sets the timeout of all requests except renewals (`retry_timeout`).
-    pub fn set_patience(&self, patience: Duration) {
-        self.0.patience.store(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub fn set_timeout(&self, time_limit: Duration) {
+        self.0.time_limit.store(u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The keys of this cluster.
@@ -80,8 +80,8 @@ impl Dcs {
     /// Reads all records. Returns them parsed and raw.
     pub(crate) async fn read_all(&self) -> Result<(ClusterView, StoreSnapshot), StoreError> {
         let sent = Moment::now();
-        let snapshot = self.backend().load(&self.0.keys.prefix(), self.patience()).await?;
-        self.touch(sent);
+        let snapshot = self.backend().load(&self.0.keys.prefix(), self.timeouts()).await?;
+        self.note_answer(sent);
         Ok((json::view(&self.0.keys, &snapshot.records, snapshot.revision), snapshot))
     }
 
@@ -376,14 +376,18 @@ impl Dcs {
 
     /// Runs a transaction once, and notes when the store answered.
     pub(crate) async fn commit(&self, txn: &Txn) -> Result<Committed, StoreError> {
-        self.commit_within(txn, self.patience()).await
+        self.commit_within(txn, self.timeouts()).await
     }
 
-    pub(crate) async fn commit_within(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+    pub(crate) async fn commit_within(
+        &self,
+        txn: &Txn,
+        time_limit: Timeouts,
+    ) -> Result<Committed, StoreError> {
         let sent = Moment::now();
-        let done = Box::pin(self.backend().commit(txn, patience)).await;
+        let done = Box::pin(self.backend().commit(txn, time_limit)).await;
         if matches!(done, Ok(_) | Err(StoreError::Refused(_) | StoreError::LeaseGone | StoreError::NoSpace)) {
-            self.touch(sent);
+            self.note_answer(sent);
         }
         done
     }
@@ -392,7 +396,7 @@ impl Dcs {
     /// makes its own conditions false, so that it runs at most once. The caller must check whose
     /// write succeeded.
     pub(crate) async fn commit_until_known(&self, txn: &Txn) -> Result<Committed, StoreError> {
-        let end = Moment::now() + self.patience().total;
+        let end = Moment::now() + self.timeouts().total;
         let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
             let left = Moment::now().until(end);
@@ -421,12 +425,12 @@ impl Dcs {
         &self.0.seen
     }
 
-    pub(crate) fn patience(&self) -> Timeouts {
-        Timeouts::within(Duration::from_millis(self.0.patience.load(Ordering::Relaxed)))
+    pub(crate) fn timeouts(&self) -> Timeouts {
+        Timeouts::within(Duration::from_millis(self.0.time_limit.load(Ordering::Relaxed)))
     }
 
     /// Notes that the store answered a request sent at `sent`, without notifying the watchers.
-    pub(crate) fn touch(&self, sent: Moment) {
+    pub(crate) fn note_answer(&self, sent: Moment) {
         self.0.seen.send_if_modified(|seen| {
             seen.reached = seen.reached.max(sent);
             false

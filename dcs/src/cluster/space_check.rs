@@ -11,7 +11,7 @@ impl Dcs {
     ///
     /// # Errors
     /// [`StoreError::NoSpace`] if the store accepts no writes.
-    pub async fn has_room(&self) -> Result<(), StoreError> {
+    pub async fn has_space(&self) -> Result<(), StoreError> {
         let key = self.path(&RecordKey::Status);
         let write = Write::Put { key: key.clone(), value: String::new(), lease: 0 };
         let txn = Txn { when: vec![Condition::Modified(key, -1)], then: vec![write], read: None };

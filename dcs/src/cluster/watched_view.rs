@@ -16,7 +16,7 @@ use crate::store::{Record, Store as _, StoreError, StoreSnapshot, Timeouts, Watc
 use crate::{Moment, Revision, json};
 
 /// Timeout of one attempt to read all records or to open the watch.
-const OPENING: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// If a watch worked for this long before it broke, it is opened again at once.
 const STABLE_WATCH_TIME: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl ViewBuilder {
     }
 
     /// Applies a batch of events. Returns an error if they are out of order.
-    fn fold(&mut self, batch: WatchBatch) -> Result<bool, StoreError> {
+    fn apply_batch(&mut self, batch: WatchBatch) -> Result<bool, StoreError> {
         let before = self.revision;
         let mut changed = false;
         for event in batch.events {
@@ -124,15 +124,17 @@ impl Dcs {
         loop {
             let sent = Moment::now();
             let failed = match fold.take() {
-                None => match self.backend().load(&self.keys().prefix(), Timeouts::within(OPENING)).await {
-                    Ok(snapshot) => {
-                        let listed = ViewBuilder::new(snapshot);
-                        self.publish(&listed, sent);
-                        fold = Some(listed);
-                        continue;
+                None => {
+                    match self.backend().load(&self.keys().prefix(), Timeouts::within(OPEN_TIMEOUT)).await {
+                        Ok(snapshot) => {
+                            let listed = ViewBuilder::new(snapshot);
+                            self.publish(&listed, sent);
+                            fold = Some(listed);
+                            continue;
+                        }
+                        Err(error) => error,
                     }
-                    Err(error) => error,
-                },
+                }
                 Some(mut current) => match self.watch_on(&mut current, &mut pauses).await {
                     gap @ StoreError::Gap(_) => {
                         tracing::debug!("reading the store again: {gap}");
@@ -144,7 +146,7 @@ impl Dcs {
                     }
                 },
             };
-            self.lost(&failed, &mut said);
+            self.log_loss(&failed, &mut said);
             tokio::time::sleep(pauses.next()).await;
         }
     }
@@ -155,7 +157,8 @@ impl Dcs {
         loop {
             let sent = Moment::now();
             let from = Revision(fold.revision + 1);
-            let opened = self.backend().watch(&self.keys().prefix(), from, Timeouts::within(OPENING)).await;
+            let opened =
+                self.backend().watch(&self.keys().prefix(), from, Timeouts::within(OPEN_TIMEOUT)).await;
             let mut watch = match opened {
                 Ok(watch) => watch,
                 Err(error) => return error,
@@ -163,9 +166,9 @@ impl Dcs {
             self.publish(fold, sent);
             let error = loop {
                 match watch.next().await {
-                    Ok(batch) if batch.events.is_empty() => self.touch(Moment::now()),
+                    Ok(batch) if batch.events.is_empty() => self.note_answer(Moment::now()),
                     Ok(batch) => {
-                        let folded = fold.fold(batch);
+                        let folded = fold.apply_batch(batch);
                         self.publish(fold, Moment::now());
                         match folded {
                             Ok(_) => pauses.reset(),
@@ -209,7 +212,7 @@ impl Dcs {
     }
 
     /// Logs that the store is lost, and again when the reason changes.
-    fn lost(&self, why: &StoreError, said: &mut Option<Discriminant<StoreError>>) {
+    fn log_loss(&self, why: &StoreError, said: &mut Option<Discriminant<StoreError>>) {
         let was_there = self.seen().send_if_modified(|seen| {
             seen.lost = Some(why.to_string());
             std::mem::replace(&mut seen.reachable, false)
@@ -232,7 +235,7 @@ mod tests {
         Record { key: key.to_owned(), value: modified.to_string(), created: 1, modified, lease: 0 }
     }
 
-    fn fold() -> ViewBuilder {
+    fn apply_batch() -> ViewBuilder {
         ViewBuilder::new(StoreSnapshot { records: vec![record("a", 5)], revision: Revision(10) })
     }
 
@@ -247,31 +250,34 @@ mod tests {
     #[test]
     fn old_and_repeated_events_change_nothing() {
         // F76
-        let mut fold = fold();
+        let mut fold = apply_batch();
         assert_eq!(
-            fold.fold(WatchBatch { events: vec![put("a", 5), put("b", 9), gone("a", 10)] }),
+            fold.apply_batch(WatchBatch { events: vec![put("a", 5), put("b", 9), gone("a", 10)] }),
             Ok(false)
         );
-        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11), put("b", 11)] }), Ok(true));
-        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
-        assert_eq!(fold.fold(WatchBatch { events: vec![gone("a", 12)] }), Ok(true));
-        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11), put("b", 11)] }), Ok(true));
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![gone("a", 12)] }), Ok(true));
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 11)] }), Ok(false));
         assert_eq!(fold.records.keys().collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]
     fn events_out_of_order_raise_a_doubt() {
         // F76
-        let mut fold = fold();
-        assert_eq!(fold.fold(WatchBatch { events: vec![put("a", 13)] }), Ok(true));
-        assert!(matches!(fold.fold(WatchBatch { events: vec![put("b", 12)] }), Err(StoreError::Gap(_))));
+        let mut fold = apply_batch();
+        assert_eq!(fold.apply_batch(WatchBatch { events: vec![put("a", 13)] }), Ok(true));
+        assert!(matches!(
+            fold.apply_batch(WatchBatch { events: vec![put("b", 12)] }),
+            Err(StoreError::Gap(_))
+        ));
     }
 
     proptest! {
         /// Even if events are repeated or delayed, each key has the value of its newest event.
         #[test]
         fn the_newest_event_of_a_key_wins(order in proptest::collection::vec((0usize..3, 11i64..40, any::<bool>()), 1..40)) {
-            let mut fold = fold();
+            let mut fold = apply_batch();
             let mut newest = BTreeMap::new();
             for (which, modified, put_it) in order {
                 // A key has only one event per revision.

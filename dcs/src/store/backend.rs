@@ -37,58 +37,58 @@ impl Backend {
 
 /// Requests over the network are boxed, because their futures are large.
 impl Store for Backend {
-    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
+    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.load(prefix, patience)).await,
-            Self::Memory(store) => store.load(prefix, patience).await,
-            Self::Raft(store) => Box::pin(store.load(prefix, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.load(prefix, patience)).await,
-            Self::FaultyMemory(store) => store.load(prefix, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.load(prefix, patience)).await,
+            Self::Etcd(store) => Box::pin(store.load(prefix, time_limit)).await,
+            Self::Memory(store) => store.load(prefix, time_limit).await,
+            Self::Raft(store) => Box::pin(store.load(prefix, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.load(prefix, time_limit)).await,
+            Self::FaultyMemory(store) => store.load(prefix, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.load(prefix, time_limit)).await,
         }
     }
 
-    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.commit(txn, patience)).await,
-            Self::Memory(store) => store.commit(txn, patience).await,
-            Self::Raft(store) => Box::pin(store.commit(txn, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.commit(txn, patience)).await,
-            Self::FaultyMemory(store) => store.commit(txn, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.commit(txn, patience)).await,
+            Self::Etcd(store) => Box::pin(store.commit(txn, time_limit)).await,
+            Self::Memory(store) => store.commit(txn, time_limit).await,
+            Self::Raft(store) => Box::pin(store.commit(txn, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.commit(txn, time_limit)).await,
+            Self::FaultyMemory(store) => store.commit(txn, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.commit(txn, time_limit)).await,
         }
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
+    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.open_lease(ttl, patience)).await,
-            Self::Memory(store) => store.open_lease(ttl, patience).await,
-            Self::Raft(store) => Box::pin(store.open_lease(ttl, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.open_lease(ttl, patience)).await,
-            Self::FaultyMemory(store) => store.open_lease(ttl, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.open_lease(ttl, patience)).await,
+            Self::Etcd(store) => Box::pin(store.open_lease(ttl, time_limit)).await,
+            Self::Memory(store) => store.open_lease(ttl, time_limit).await,
+            Self::Raft(store) => Box::pin(store.open_lease(ttl, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.open_lease(ttl, time_limit)).await,
+            Self::FaultyMemory(store) => store.open_lease(ttl, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.open_lease(ttl, time_limit)).await,
         }
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
+    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.keep_lease(lease, patience)).await,
-            Self::Memory(store) => store.keep_lease(lease, patience).await,
-            Self::Raft(store) => Box::pin(store.keep_lease(lease, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.keep_lease(lease, patience)).await,
-            Self::FaultyMemory(store) => store.keep_lease(lease, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.keep_lease(lease, patience)).await,
+            Self::Etcd(store) => Box::pin(store.keep_lease(lease, time_limit)).await,
+            Self::Memory(store) => store.keep_lease(lease, time_limit).await,
+            Self::Raft(store) => Box::pin(store.keep_lease(lease, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.keep_lease(lease, time_limit)).await,
+            Self::FaultyMemory(store) => store.keep_lease(lease, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.keep_lease(lease, time_limit)).await,
         }
     }
 
-    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.close_lease(lease, patience)).await,
-            Self::Memory(store) => store.close_lease(lease, patience).await,
-            Self::Raft(store) => Box::pin(store.close_lease(lease, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.close_lease(lease, patience)).await,
-            Self::FaultyMemory(store) => store.close_lease(lease, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.close_lease(lease, patience)).await,
+            Self::Etcd(store) => Box::pin(store.close_lease(lease, time_limit)).await,
+            Self::Memory(store) => store.close_lease(lease, time_limit).await,
+            Self::Raft(store) => Box::pin(store.close_lease(lease, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.close_lease(lease, time_limit)).await,
+            Self::FaultyMemory(store) => store.close_lease(lease, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.close_lease(lease, time_limit)).await,
         }
     }
 
@@ -96,15 +96,15 @@ impl Store for Backend {
         &self,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<BackendWatch, StoreError> {
         match self {
-            Self::Etcd(store) => Box::pin(store.watch(prefix, from, patience)).await,
-            Self::Memory(store) => store.watch(prefix, from, patience).await,
-            Self::Raft(store) => Box::pin(store.watch(prefix, from, patience)).await,
-            Self::FaultyEtcd(store) => Box::pin(store.watch(prefix, from, patience)).await,
-            Self::FaultyMemory(store) => store.watch(prefix, from, patience).await,
-            Self::FaultyRaft(store) => Box::pin(store.watch(prefix, from, patience)).await,
+            Self::Etcd(store) => Box::pin(store.watch(prefix, from, time_limit)).await,
+            Self::Memory(store) => store.watch(prefix, from, time_limit).await,
+            Self::Raft(store) => Box::pin(store.watch(prefix, from, time_limit)).await,
+            Self::FaultyEtcd(store) => Box::pin(store.watch(prefix, from, time_limit)).await,
+            Self::FaultyMemory(store) => store.watch(prefix, from, time_limit).await,
+            Self::FaultyRaft(store) => Box::pin(store.watch(prefix, from, time_limit)).await,
         }
     }
 }
@@ -142,7 +142,7 @@ impl From<MemoryWatch> for BackendWatch {
 
 impl BackendWatch {
     /// Adds the faults of a test to the watch.
-    pub fn disturbed(self, faults: FaultQueue) -> Self {
+    pub fn with_faults(self, faults: FaultQueue) -> Self {
         Self { faults: Some(faults), ..self }
     }
 

@@ -62,33 +62,33 @@ struct QueuedFaults {
 
 impl FaultQueue {
     /// Adds a fault for the next request of this type.
-    pub fn plant(&self, on: RequestKind, fault: RequestFault) {
-        self.planted().requests.push((on, fault));
+    pub fn add_fault(&self, on: RequestKind, fault: RequestFault) {
+        self.queued().requests.push((on, fault));
     }
 
     /// Adds a fault for the next events of any watch.
-    pub fn plant_watch(&self, fault: WatchFault) {
-        self.planted().watches.push_back(fault);
+    pub fn add_watch_fault(&self, fault: WatchFault) {
+        self.queued().watches.push_back(fault);
     }
 
     /// Number of faults that have not occurred yet. Tests check that it is 0 at the end.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        let planted = self.planted();
+        let planted = self.queued();
         planted.requests.len() + planted.watches.len()
     }
 
     pub(crate) fn on_watch(&self) -> Option<WatchFault> {
-        self.planted().watches.pop_front()
+        self.queued().watches.pop_front()
     }
 
     fn on(&self, on: RequestKind) -> Option<RequestFault> {
-        let mut planted = self.planted();
+        let mut planted = self.queued();
         let first = planted.requests.iter().position(|(wanted, _)| *wanted == on)?;
         Some(planted.requests.remove(first).1)
     }
 
-    fn planted(&self) -> MutexGuard<'_, QueuedFaults> {
+    fn queued(&self) -> MutexGuard<'_, QueuedFaults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -100,7 +100,7 @@ pub(crate) struct FaultyStore<S> {
 }
 
 impl<S: Store> FaultyStore<S> {
-    async fn disturbed<T>(
+    async fn with_fault<T>(
         &self,
         on: RequestKind,
         request: impl Future<Output = Result<T, StoreError>>,
@@ -120,33 +120,33 @@ impl<S: Store> FaultyStore<S> {
 }
 
 impl<S: Store> Store for FaultyStore<S> {
-    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
-        self.disturbed(RequestKind::Load, self.store.load(prefix, patience)).await
+    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
+        self.with_fault(RequestKind::Load, self.store.load(prefix, time_limit)).await
     }
 
-    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
         let on = if txn.then.is_empty() { RequestKind::Prove } else { RequestKind::Write };
-        self.disturbed(on, self.store.commit(txn, patience)).await
+        self.with_fault(on, self.store.commit(txn, time_limit)).await
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
-        self.disturbed(RequestKind::Open, self.store.open_lease(ttl, patience)).await
+    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
+        self.with_fault(RequestKind::Open, self.store.open_lease(ttl, time_limit)).await
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        self.disturbed(RequestKind::Keep, self.store.keep_lease(lease, patience)).await
+    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.with_fault(RequestKind::Keep, self.store.keep_lease(lease, time_limit)).await
     }
 
-    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        self.store.close_lease(lease, patience).await
+    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.store.close_lease(lease, time_limit).await
     }
 
     async fn watch(
         &self,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<BackendWatch, StoreError> {
-        Ok(self.store.watch(prefix, from, patience).await?.disturbed(self.faults.clone()))
+        Ok(self.store.watch(prefix, from, time_limit).await?.with_faults(self.faults.clone()))
     }
 }

@@ -80,7 +80,7 @@ impl MemoryStore {
     #[must_use]
     pub fn with_flaw(flaw: StoreFlaw) -> Self {
         let memory = Self::new();
-        memory.world().flaw = Some(flaw);
+        memory.content().flaw = Some(flaw);
         memory
     }
 
@@ -96,25 +96,25 @@ impl MemoryStore {
 
     /// Revokes a lease, as an operator would.
     pub fn revoke(&self, lease: i64) {
-        let mut world = self.world();
+        let mut world = self.content();
         world.end_lease(lease);
         self.changed.send_replace(());
     }
 
     /// Deletes all events. Watches that have not received them get [`StoreError::Gap`].
     pub fn compact(&self) {
-        let mut world = self.world();
+        let mut world = self.content();
         world.compacted = world.revision;
         world.log.clear();
     }
 
     fn write(&self, writes: &[Write]) {
-        self.world().write(writes);
+        self.content().write(writes);
         self.changed.send_replace(());
     }
 
     /// Locks the content and removes expired leases.
-    fn world(&self) -> MutexGuard<'_, MemoryStoreState> {
+    fn content(&self) -> MutexGuard<'_, MemoryStoreState> {
         let mut world = self.world.lock().unwrap_or_else(PoisonError::into_inner);
         if world.flaw == Some(StoreFlaw::KeepsExpired) {
             return world;
@@ -175,7 +175,7 @@ impl MemoryStoreState {
                         lease: *lease,
                     };
                     self.records.insert(key.clone(), record.clone());
-                    self.happened(at, WatchEvent::Put(record));
+                    self.add_event(at, WatchEvent::Put(record));
                 }
                 Write::Delete(key) => self.delete(at, key),
                 Write::DeleteAll(prefix) => {
@@ -191,11 +191,11 @@ impl MemoryStoreState {
 
     fn delete(&mut self, at: i64, key: &str) {
         if self.records.remove(key).is_some() {
-            self.happened(at, WatchEvent::Delete { key: key.to_owned(), modified: at });
+            self.add_event(at, WatchEvent::Delete { key: key.to_owned(), modified: at });
         }
     }
 
-    fn happened(&mut self, at: i64, event: WatchEvent) {
+    fn add_event(&mut self, at: i64, event: WatchEvent) {
         self.revision = at;
         if self.flaw != Some(StoreFlaw::LosesEvents) {
             self.log.push((at, event));
@@ -205,13 +205,13 @@ impl MemoryStoreState {
 
 impl Store for MemoryStore {
     async fn load(&self, prefix: &str, _: Timeouts) -> Result<StoreSnapshot, StoreError> {
-        let world = self.world();
+        let world = self.content();
         let records = world.records.values().filter(|record| record.key.starts_with(prefix));
         Ok(StoreSnapshot { records: records.cloned().collect(), revision: Revision(world.revision) })
     }
 
     async fn commit(&self, txn: &Txn, _: Timeouts) -> Result<Committed, StoreError> {
-        let mut world = self.world();
+        let mut world = self.content();
         let held = txn.when.iter().all(|condition| world.holds(condition));
         if held {
             let lost = |write: &Write| match write {
@@ -229,7 +229,7 @@ impl Store for MemoryStore {
     }
 
     async fn open_lease(&self, ttl: Duration, _: Timeouts) -> Result<LeaseGrant, StoreError> {
-        let mut world = self.world();
+        let mut world = self.content();
         world.last_lease += 1;
         let lease = world.last_lease;
         world.leases.insert(lease, InMemoryLease { ttl, ends: Moment::now() + ttl });
@@ -238,7 +238,7 @@ impl Store for MemoryStore {
     }
 
     async fn keep_lease(&self, lease: i64, _: Timeouts) -> Result<(), StoreError> {
-        let mut world = self.world();
+        let mut world = self.content();
         if world.flaw == Some(StoreFlaw::RenewsAnything) && !world.leases.contains_key(&lease) {
             return Ok(());
         }
@@ -283,7 +283,7 @@ impl MemoryWatch {
 
     /// Returns the new events, or how long to wait for the next lease to expire.
     fn ready(&mut self) -> Result<Result<WatchBatch, Duration>, StoreError> {
-        let world = self.memory.world();
+        let world = self.memory.content();
         if self.from <= world.compacted && self.from <= world.revision {
             return Err(StoreError::Gap(format!("revision {} is compacted", self.from)));
         }

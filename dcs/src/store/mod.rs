@@ -145,13 +145,13 @@ pub(crate) struct Timeouts {
     /// The timeout for all attempts together.
     pub total: Duration,
     /// The timeout of one attempt. `None`: half of the remaining time, at most
-    /// [`Timeouts::ATTEMPT`].
+    /// [`Timeouts::ATTEMPT_TIMEOUT`].
     pub each: Option<Duration>,
 }
 
 impl Timeouts {
     /// Maximum time of one attempt if another server can be tried.
-    pub const ATTEMPT: Duration = Duration::from_millis(1500);
+    pub const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
     /// Allows several attempts within `total`.
     pub fn within(total: Duration) -> Self {
@@ -180,25 +180,25 @@ pub(crate) struct WatchBatch {
 /// The interface of a store backend.
 pub(crate) trait Store {
     /// Reads all keys below `prefix` at one revision. The read is linearizable.
-    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError>;
+    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError>;
 
     /// Runs a transaction. Returns [`StoreError::Unknown`] if it may have been executed.
-    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError>;
+    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError>;
 
     /// Opens a lease of at least `ttl`.
-    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError>;
+    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError>;
 
     /// Renews a lease. Returns [`StoreError::LeaseGone`] if it does not exist.
-    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError>;
+    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError>;
 
     /// Revokes a lease. All its keys are deleted.
-    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError>;
+    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError>;
 
     /// Watches all keys below `prefix`, starting with revision `from`.
     async fn watch(
         &self,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<BackendWatch, StoreError>;
 }

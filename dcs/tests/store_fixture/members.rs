@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::{Address, RaftConfig, RaftTls, Secret, StoreConfig};
 use dcs::{ClusterKeys, Dcs, EmbeddedMember};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 /// The members of one store, started or not.
 pub struct RaftMembers {
@@ -102,7 +102,7 @@ impl RaftMembers {
 
     /// A client that uses the given member.
     pub fn dcs(&self, member: usize) -> Dcs {
-        Dcs::embedded(self.get(member), keys(), PATIENCE)
+        Dcs::embedded(self.get(member), keys(), TIMEOUT)
     }
 
     /// The settings of a client that is not a member.

@@ -19,7 +19,7 @@ use dcs::{
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store and a scope in it that no other test uses.
 #[derive(Clone)]
@@ -49,11 +49,11 @@ impl StoreFixture {
 
     pub async fn node(&self) -> Dcs {
         match &self.store {
-            BackendKind::Memory(memory) => Dcs::in_memory(memory.clone(), self.keys.clone(), PATIENCE),
+            BackendKind::Memory(memory) => Dcs::in_memory(memory.clone(), self.keys.clone(), TIMEOUT),
             BackendKind::Etcd(config) | BackendKind::RaftClient(config, _) => {
-                Dcs::connect(config, self.keys.clone(), PATIENCE).await.unwrap()
+                Dcs::connect(config, self.keys.clone(), TIMEOUT).await.unwrap()
             }
-            BackendKind::Raft(members) => Dcs::embedded(next(members), self.keys.clone(), PATIENCE),
+            BackendKind::Raft(members) => Dcs::embedded(next(members), self.keys.clone(), TIMEOUT),
         }
     }
 
@@ -61,13 +61,13 @@ impl StoreFixture {
         let faults = FaultQueue::default();
         let dcs = match &self.store {
             BackendKind::Memory(memory) => {
-                Dcs::in_faulty_memory(memory.clone(), self.keys.clone(), PATIENCE, faults.clone())
+                Dcs::in_faulty_memory(memory.clone(), self.keys.clone(), TIMEOUT, faults.clone())
             }
             BackendKind::Etcd(config) | BackendKind::RaftClient(config, _) => {
-                Dcs::connect_faulty(config, self.keys.clone(), PATIENCE, faults.clone()).await.unwrap()
+                Dcs::connect_faulty(config, self.keys.clone(), TIMEOUT, faults.clone()).await.unwrap()
             }
             BackendKind::Raft(members) => {
-                Dcs::embedded_faulty(next(members), self.keys.clone(), PATIENCE, faults.clone())
+                Dcs::embedded_faulty(next(members), self.keys.clone(), TIMEOUT, faults.clone())
             }
         };
         (dcs, faults)

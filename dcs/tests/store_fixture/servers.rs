@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use config::StoreConfig;
 use dcs::Moment;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::packages::{self, RequiredProgram};
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -155,7 +155,7 @@ impl EtcdServer {
         let signal = if frozen { "-STOP" } else { "-CONT" };
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
         // A thread on another processor stops a moment later and may answer until then.
-        let end = Moment::now() + PATIENCE;
+        let end = Moment::now() + TIMEOUT;
         while frozen && !stands_still(&pid) {
             assert!(Moment::now() < end, "the server does not stop");
             std::thread::yield_now();

@@ -144,11 +144,11 @@ fn summary(top: &TopState) -> (TextStyle, String) {
     if top.silent_since(leader).is_some() {
         return (TextStyle::Bad, format!("{name} is the leader, but it does not answer."));
     }
-    if !top.is_well(leader) {
+    if !top.is_healthy(leader) {
         return (TextStyle::Bad, format!("{name} is the leader, but its PostgreSQL is {}.", leader.state));
     }
     let others = top.members().len().saturating_sub(1);
-    let well = top.members().iter().filter(|member| !member.leads() && top.is_well(member)).count();
+    let well = top.members().iter().filter(|member| !member.is_leader() && top.is_healthy(member)).count();
     let mut text = match leader.role.as_str() {
         "standby_leader" => format!("{name} leads this standby cluster. It takes no writes."),
         _ => format!("{name} is the primary and takes writes."),
@@ -170,7 +170,7 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
         .members()
         .iter()
         .map(|member| {
-            let text_style = if top.is_well(member) { TextStyle::Good } else { TextStyle::Bad };
+            let text_style = if top.is_healthy(member) { TextStyle::Good } else { TextStyle::Bad };
             (text_style, row(top, member, width, now))
         })
         .collect();
@@ -199,7 +199,7 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
         let mark = Span::from(if is_selected { "> " } else { "  " });
         let text = Span::styled(line(row), style(top, *text_style));
         let both = Line::from(vec![mark, text]);
-        lines.push(if member.leads() { both.style(Modifier::BOLD) } else { both });
+        lines.push(if member.is_leader() { both.style(Modifier::BOLD) } else { both });
     }
     let attention = top.attention();
     if !attention.is_empty() {
@@ -254,7 +254,7 @@ fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<
         None => member.state.clone(),
     };
     let can_lead = match top.obstacle(member) {
-        _ if member.leads() => "is the leader".to_owned(),
+        _ if member.is_leader() => "is the leader".to_owned(),
         _ if top.silent_since(member).is_some() => "unknown".to_owned(),
         None => "unknown".to_owned(),
         Some("") => "yes".to_owned(),
@@ -269,7 +269,7 @@ fn row(top: &TopState, member: &ListedMember, width: usize, now: Moment) -> Vec<
 }
 
 fn lag(member: &ListedMember) -> String {
-    if member.leads() {
+    if member.is_leader() {
         return String::new();
     }
     let known = [&member.wal.replay, &member.wal.position, &member.wal.receive];
@@ -299,7 +299,7 @@ fn why(top: &TopState) -> Vec<Line<'static>> {
     }
     lines.extend([Line::default(), title("WHAT KEEPS IT FROM LEADING")]);
     lines.push(Line::from(match top.obstacle(member) {
-        _ if member.leads() => "It is the leader.".to_owned(),
+        _ if member.is_leader() => "It is the leader.".to_owned(),
         None => "Not known.".to_owned(),
         Some("") => "Nothing. It can take over.".to_owned(),
         Some(obstacle) => obstacle.to_owned(),

@@ -25,9 +25,9 @@ use crate::commands::top::state::{KeyAction, TopState};
 use crate::output::{prompt, report};
 
 /// Time between two questions to the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The ages on the screen are updated after this time.
-const TICK: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where the view is shown. Dropping it restores the terminal, and so does a panic.
 enum Screen {
@@ -102,12 +102,12 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
         let mut reader = read::TopReader::new(access);
         // The receiver lives as long as this loop.
         while tell.send(reader.read().await).is_ok() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let mut reading = std::pin::pin!(reading);
     let mut actions = FuturesUnordered::new();
-    let mut tick = tokio::time::interval(TICK);
+    let mut tick = tokio::time::interval(REDRAW_INTERVAL);
     loop {
         screen.show(&mut state)?;
         tokio::select! {
@@ -121,7 +121,7 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
                     KeyAction::Nothing => {}
                     KeyAction::Quit => return Ok(()),
                     KeyAction::Switchover { leader, candidate } => actions.push(async move {
-                        switchover::at_once(access, &leader, &candidate).await
+                        switchover::without_questions(access, &leader, &candidate).await
                     }),
                 },
                 // The size has changed, so draw again.

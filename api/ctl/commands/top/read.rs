@@ -14,7 +14,7 @@ use crate::cluster::members::{ListedMember, MemberList};
 use crate::output::prompt;
 
 /// Timeout of a member. A dead member must not hold up the view.
-const MEMBER: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests for an approval are read each time after this number of updates.
 const APPROVALS_EVERY: u32 = 15;
 /// The number of decisions that each member is asked for.
@@ -56,7 +56,7 @@ impl<'a> TopReader<'a> {
     /// # Errors
     /// If neither the store nor a member answers.
     pub async fn read(&mut self) -> anyhow::Result<TopSnapshot> {
-        let seen = self.access.look().await?;
+        let seen = self.access.read_state().await?;
         let told = prompt::keep_notes(true);
         // A note is shown once, and is valid until the store answers again.
         if seen.history().is_some() {
@@ -92,7 +92,7 @@ impl<'a> TopReader<'a> {
 
     async fn ask(&self, member: &ListedMember, endpoint: &str) -> Option<Value> {
         let url = member.api_url.as_deref()?;
-        let answer = self.access.rest().ask(url, Method::GET, endpoint, None, MEMBER).await.ok()?;
+        let answer = self.access.rest().ask(url, Method::GET, endpoint, None, MEMBER_TIMEOUT).await.ok()?;
         serde_json::from_str(&answer.body).ok()
     }
 }

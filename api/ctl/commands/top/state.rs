@@ -161,7 +161,7 @@ impl TopState {
             },
             other => {
                 self.pane = pane;
-                self.go(other);
+                self.move_selection(other);
             }
         }
         if self.pane != before {
@@ -171,7 +171,7 @@ impl TopState {
     }
 
     /// Selects a member, or scrolls.
-    fn go(&mut self, code: KeyCode) {
+    fn move_selection(&mut self, code: KeyCode) {
         let selects = matches!(self.pane, Pane::Members | Pane::Why);
         match code {
             KeyCode::Up | KeyCode::Char('k') if selects => self.select(-1),
@@ -199,7 +199,7 @@ impl TopState {
         let leader =
             self.leader().ok_or("There is no leader, so it cannot hand over. Press w to see why.")?;
         match self.selected() {
-            Some(member) if !member.leads() => {
+            Some(member) if !member.is_leader() => {
                 Ok(Pane::Confirm { leader: leader.name.clone(), candidate: member.name.clone() })
             }
             _ => Err("Select the replica that shall lead, with the arrow keys. Then press s.".to_owned()),
@@ -233,7 +233,7 @@ impl TopState {
 
     /// True if the member answers, and its Postgres works.
     #[must_use]
-    pub fn is_well(&self, member: &ListedMember) -> bool {
+    pub fn is_healthy(&self, member: &ListedMember) -> bool {
         let works = matches!(member.state.as_str(), "running" | "streaming" | "in archive recovery");
         works && self.silent_since(member).is_none()
     }

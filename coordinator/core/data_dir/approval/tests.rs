@@ -54,7 +54,7 @@ fn told(
 ) -> Result<(), ApprovalDenial> {
     let (mut request, mut approval) = made;
     change(&mut request, &mut approval);
-    judge(&request, Some(&approval), &at(1100))
+    check_approval(&request, Some(&approval), &at(1100))
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_valid_approval_is_accepted() {
     assert_eq!(told(two_person(), |request, _| request.requester.automation = true), Ok(()));
     let (mut request, _) = two_person();
     request.level = ApprovalLevel::Auto;
-    assert_eq!(judge(&request, None, &at(1100)), Ok(()));
+    assert_eq!(check_approval(&request, None, &at(1100)), Ok(()));
 }
 
 /// If one condition is missing, the approval is rejected.
@@ -152,7 +152,7 @@ fn each_missing_condition_denies_the_action() {
         assert_eq!(told(confirm(), change), Err(denial), "{denial}");
     }
     for (request, _) in [two_person(), confirm()] {
-        assert_eq!(judge(&request, None, &at(1100)), Err(ApprovalDenial::Missing));
+        assert_eq!(check_approval(&request, None, &at(1100)), Err(ApprovalDenial::Missing));
     }
 }
 
@@ -174,7 +174,7 @@ fn an_expired_approval_stays_expired() {
     ];
     for (now, wanted) in cases {
         for (request, approval) in [two_person(), confirm()] {
-            assert_eq!(judge(&request, Some(&approval), &now), wanted, "{now:?}");
+            assert_eq!(check_approval(&request, Some(&approval), &now), wanted, "{now:?}");
         }
     }
 }

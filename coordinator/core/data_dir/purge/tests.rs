@@ -105,32 +105,38 @@ fn uncovered() -> PurgeEvidence {
 
 #[test]
 fn replicated_data_needs_one_person_and_unreplicated_data_two() {
-    assert_eq!((judge_purge(&covered()), weigh(&covered())), (Ok(()), Ok(ApprovalLevel::Confirm)));
-    assert_eq!(weigh(&uncovered()), Ok(ApprovalLevel::TwoPerson));
+    assert_eq!(
+        (check_purge(&covered()), required_approval(&covered())),
+        (Ok(()), Ok(ApprovalLevel::Confirm))
+    );
+    assert_eq!(required_approval(&uncovered()), Ok(ApprovalLevel::TwoPerson));
     let unique = Err(PurgeObstacle::Unique { fork: Some(Lsn(500)) });
-    assert_eq!(judge_purge(&uncovered()), unique);
+    assert_eq!(check_purge(&uncovered()), unique);
     let old = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::ZERO };
-    assert_eq!(judge_purge(&PurgeEvidence { leave: old, ..uncovered() }), unique, "no age is enough");
-    assert_eq!(judge_purge(&PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() }), Ok(()));
+    assert_eq!(check_purge(&PurgeEvidence { leave: old, ..uncovered() }), unique, "no age is enough");
+    assert_eq!(check_purge(&PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() }), Ok(()));
     // The end of its WAL is unknown, so other copies may lack some of it.
     let endless = held(|content| content.end = None);
-    assert_eq!(weigh(&endless), Ok(ApprovalLevel::TwoPerson));
-    assert_eq!(judge_purge(&endless), Err(PurgeObstacle::Unique { fork: None }));
+    assert_eq!(required_approval(&endless), Ok(ApprovalLevel::TwoPerson));
+    assert_eq!(check_purge(&endless), Err(PurgeObstacle::Unique { fork: None }));
     // One byte that the leader has not written.
-    assert_eq!(weigh(&held(|content| content.end = Some(Lsn(901)))), Ok(ApprovalLevel::TwoPerson));
+    assert_eq!(
+        required_approval(&held(|content| content.end = Some(Lsn(901)))),
+        Ok(ApprovalLevel::TwoPerson)
+    );
     // This node may be the leader.
-    assert_eq!(judge_purge(&lead(|found| found.me = name("n2"))), Ok(()));
+    assert_eq!(check_purge(&lead(|found| found.me = name("n2"))), Ok(()));
 }
 
 #[test]
 fn a_known_age_allows_the_purge_of_replicated_data() {
     let day = Duration::from_secs(86400);
     let aged =
-        |kept| judge_purge(&with(|purge| purge.leave = PurgeAuthorization::Age { kept, retention: day }));
+        |kept| check_purge(&with(|purge| purge.leave = PurgeAuthorization::Age { kept, retention: day }));
     assert_eq!(aged(Some(day)), Ok(()));
     assert_eq!(aged(Some(day - Duration::from_secs(1))), Err(PurgeObstacle::Young));
     assert_eq!(aged(None), Err(PurgeObstacle::Young));
-    let paused = |leave| judge_purge(&with(|purge| (purge.paused, purge.leave) = (true, leave)));
+    let paused = |leave| check_purge(&with(|purge| (purge.paused, purge.leave) = (true, leave)));
     assert_eq!(
         paused(PurgeAuthorization::Age { kept: Some(day), retention: day }),
         Err(RemovalRefusal::Paused.into())
@@ -180,7 +186,7 @@ fn the_directory_stays_if_one_check_fails() {
     ];
     for (purge, obstacle) in cases {
         let agreed = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..purge };
-        assert_eq!(judge_purge(&agreed), Err(obstacle.clone()));
+        assert_eq!(check_purge(&agreed), Err(obstacle.clone()));
         let told = obstacle.to_string();
         assert!(told.starts_with("the entry stays in the quarantine: ") && told.contains("; "), "{told}");
     }
@@ -198,7 +204,7 @@ fn copies_must_contain_the_common_history() {
         for member in &mut purge.members {
             (member.timeline, member.flushed) = (Timeline(1), Lsn(flushed));
         }
-        judge_purge(&purge)
+        check_purge(&purge)
     };
     assert_eq!(behind(500), Ok(()));
     assert_eq!(behind(499), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 2 }.into()));
@@ -207,7 +213,7 @@ fn copies_must_contain_the_common_history() {
 #[test]
 fn an_entry_goes_back_only_whole_unused_and_to_its_own_cluster() {
     let entry = || covered().entry;
-    let judge = |entry: &PurgeEntry, apart, cluster| judge_restore(entry, apart, cluster, seconds(100));
+    let judge = |entry: &PurgeEntry, apart, cluster| check_restore(entry, apart, cluster, seconds(100));
     let own = Some(SystemId(7));
     assert_eq!(judge(&entry(), false, own), Ok(()));
     assert_eq!(judge(&PurgeEntry { is_whole: false, ..entry() }, false, own), Err(PurgeObstacle::NotWhole));

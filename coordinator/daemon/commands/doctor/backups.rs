@@ -13,7 +13,7 @@ use crate::os::program::Program;
 use crate::settings::Settings;
 
 /// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// A backup is late at this age, in seconds. The alert `BackupLate` uses the same.
 const BACKUP_LATE: u64 = 36 * 3600;
 
@@ -22,7 +22,7 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
     let Some(backup) = &settings.postgres.backup else { return Vec::new() };
     let mut findings = Vec::new();
     if backup.commands.is_none()
-        && let Err(error) = Program::new("pgbackrest").arg("version").succeed(PATIENCE).await
+        && let Err(error) = Program::new("pgbackrest").arg("version").succeed(TIMEOUT).await
     {
         findings.push(problem(format!("the backups need pgBackRest on each host: install it ({error})")));
     }
@@ -39,23 +39,23 @@ pub(super) async fn examine(settings: &Settings, view: Option<&ClusterView>) -> 
             Ok(_) => {}
         }
     }
-    match of_leader(settings, view).await {
-        Some(known) => findings.extend(judge(&known, api::wall_clock::now().as_second().unsigned_abs())),
+    match catalog_of_leader(settings, view).await {
+        Some(known) => findings.extend(evaluate(&known, api::wall_clock::now().as_second().unsigned_abs())),
         None => findings.push(warning("the state of the backups is not known, because no leader answers")),
     }
     findings
 }
 
-async fn of_leader(settings: &Settings, view: Option<&ClusterView>) -> Option<BackupCatalog> {
+async fn catalog_of_leader(settings: &Settings, view: Option<&ClusterView>) -> Option<BackupCatalog> {
     let view = view?;
     let url = view.members.get(&view.leader.as_ref()?.name)?.api_url.as_ref()?;
     let url = format!("{}/backups", url.strip_suffix("/patroni")?);
     let client = RestClient::new(&ClientSettings::for_peers(&settings.node.ctl)).ok()?;
-    serde_json::from_value(client.ask("GET", &url, None, PATIENCE).await.ok()?.json()?).ok()
+    serde_json::from_value(client.ask("GET", &url, None, TIMEOUT).await.ok()?.json()?).ok()
 }
 
 /// `now` is in seconds since 1970.
-fn judge(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
+fn evaluate(known: &BackupCatalog, now: u64) -> Vec<DoctorFinding> {
     let hours = |since: u64| now.saturating_sub(since) / 3600;
     let damage = known.damage();
     let backup = match known.backups.last() {

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::{DoctorFinding, fine, problem, warning};
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::node::peers::is_answer_of;
 use crate::postgres::process::{self, FoundProcesses};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
@@ -19,22 +19,22 @@ use crate::settings::Settings;
 use crate::store::StoreConnection;
 
 /// Timeout for the store.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to the store as a client, even if this node is one of its members. Returns its
 /// records.
-pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
+pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFinding) {
     let Some(store) = &node.store else {
         let lines = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
         return (None, problem(lines));
     };
     let way = StoreConnection::Network(Box::new(store.clone()));
-    let (name, place) = (way.names().0, way.place());
+    let (name, place) = (way.names().0, way.address());
     let asked = async {
-        let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), PATIENCE).await?;
+        let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), TIMEOUT).await?;
         dcs.load().await
     };
-    match tokio::time::timeout(PATIENCE * 2, asked).await {
+    match tokio::time::timeout(TIMEOUT * 2, asked).await {
         Ok(Ok(view)) => {
             let leader = view.leader.as_ref().map_or_else(
                 || format!("the cluster {} has no leader now", node.scope),
@@ -46,23 +46,23 @@ pub(super) async fn store(node: &NodeConfig) -> (Option<ClusterView>, DoctorFind
         Ok(Err(error)) if matches!(store, StoreConfig::Raft(_)) => {
             let text = format!(
                 "{name} does not answer ({}): start matriarch on most of the hosts that raft: names",
-                chain(&error)
+                error_chain(&error)
             );
             (None, warning(text))
         }
         Ok(Err(error)) => {
-            let text = format!("{name}{place} cannot be used: {}{}", chain(&error), way.advice());
+            let text = format!("{name}{place} cannot be used: {}{}", error_chain(&error), way.advice());
             (None, problem(text))
         }
         Err(_) => {
-            (None, problem(format!("{name}{place} has not answered for {:?}{}", PATIENCE * 2, way.advice())))
+            (None, problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, way.advice())))
         }
     }
 }
 
 /// Asks every other member. The records name the members. If the store does not answer, the
 /// addresses of its members in the configuration are tried.
-pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
+pub(super) async fn check_members(node: &NodeConfig, view: Option<&ClusterView>) -> Vec<DoctorFinding> {
     let mut asked = JoinSet::new();
     match (view, &node.store) {
         (Some(view), _) => {
@@ -76,8 +76,8 @@ pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Ve
                 asked.spawn(async move {
                     let Some(url) = url else { return Err(format!("{name} has no REST address in the store")) };
                     let advice = "start matriarch there, or open its REST port in the firewalls";
-                    let answer = client.ask("GET", &url, None, PATIENCE).await;
-                    let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", chain(&error)))?;
+                    let answer = client.ask("GET", &url, None, TIMEOUT).await;
+                    let answer = answer.map_err(|error| format!("{name} does not answer ({}): {advice}", error_chain(&error)))?;
                     let document: Option<Value> = answer.json();
                     if document.is_some_and(|document| is_answer_of(&document, &scope, &name)) {
                         return Ok(name.to_string());
@@ -90,7 +90,7 @@ pub(super) async fn members(node: &NodeConfig, view: Option<&ClusterView>) -> Ve
             for address in raft.partner_addrs.clone() {
                 asked.spawn(async move {
                     let opened = TcpStream::connect((address.host.as_str(), address.port));
-                    match tokio::time::timeout(PATIENCE, opened).await {
+                    match tokio::time::timeout(TIMEOUT, opened).await {
                         Ok(Ok(_)) => Ok(address.to_string()),
                         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(format!(
                             "the host of {address} answers, but matriarch does not run there: start it"
@@ -128,7 +128,7 @@ const ARCHIVER: &str = "SELECT pg_catalog.current_setting('archive_mode'), pg_ca
      last_failed_time > COALESCE(last_archived_time, '-infinity') FROM pg_catalog.pg_stat_archiver";
 
 /// Checks if the running server archives its WAL.
-pub(super) async fn archiving(settings: &Settings) -> Option<DoctorFinding> {
+pub(super) async fn check_archiving(settings: &Settings) -> Option<DoctorFinding> {
     if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
         return None;
     }
@@ -137,7 +137,10 @@ pub(super) async fn archiving(settings: &Settings) -> Option<DoctorFinding> {
     let rows = match session.simple(ARCHIVER).await {
         Ok(rows) => rows,
         Err(error) => {
-            return Some(warning(format!("the state of WAL archiving is not known: {}", chain(&error))));
+            return Some(warning(format!(
+                "the state of WAL archiving is not known: {}",
+                error_chain(&error)
+            )));
         }
     };
     let row = rows.into_iter().next()?;

@@ -22,7 +22,7 @@ use crate::node::takeover;
 use crate::os::program::Program;
 use crate::postgres::parameters::version_mismatch;
 use crate::postgres::process::FoundProcesses;
-use crate::postgres::{Paths, off_loop, parameters, process};
+use crate::postgres::{Paths, parameters, process, run_blocking};
 use crate::settings::source::ConfigSource;
 use crate::settings::{Settings, source};
 use crate::startup::data_dir_lock;
@@ -31,7 +31,7 @@ use crate::{data_dir, settings};
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DoctorFinding {
-    weight: FindingSeverity,
+    severity: FindingSeverity,
     text: String,
 }
 
@@ -47,20 +47,20 @@ enum FindingSeverity {
 }
 
 fn fine(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { weight: FindingSeverity::Fine, text: text.into() }
+    DoctorFinding { severity: FindingSeverity::Fine, text: text.into() }
 }
 
 fn warning(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { weight: FindingSeverity::Warning, text: text.into() }
+    DoctorFinding { severity: FindingSeverity::Warning, text: text.into() }
 }
 
 fn problem(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { weight: FindingSeverity::Problem, text: text.into() }
+    DoctorFinding { severity: FindingSeverity::Problem, text: text.into() }
 }
 
 impl fmt::Display for DoctorFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = match self.weight {
+        let word = match self.severity {
             FindingSeverity::Fine => "ok",
             FindingSeverity::Warning => "warning",
             FindingSeverity::Problem => "problem",
@@ -81,42 +81,42 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     for finding in &findings {
         println!("{finding}");
     }
-    Ok(i32::from(findings.iter().any(|finding| finding.weight == FindingSeverity::Problem)))
+    Ok(i32::from(findings.iter().any(|finding| finding.severity == FindingSeverity::Problem)))
 }
 
 async fn examine(path: Option<&Path>, loaded: LoadedConfig) -> Vec<DoctorFinding> {
-    let mut findings = configuration(path);
+    let mut findings = check_configuration(path);
     let node = std::sync::Arc::new(loaded.node);
     let paths = settings::paths(&node);
     let daemon = data_dir_lock::holder(&paths);
-    let (view, store) = cluster::store(&node).await;
+    let (view, store) = cluster::check_store(&node).await;
     let document = view.as_ref().and_then(|view| view.config.as_ref().map(|config| config.value.clone()));
     let document = document.or_else(|| source::cached_document(&paths));
     let document = document.unwrap_or_else(|| node.first_document());
     let (cluster, _) = ClusterConfig::from_document(&document);
-    let (version, postgres) = match parameters::of_programs(&paths).await {
-        Ok(version) => (version, postgres(&paths, version).await),
+    let (version, postgres) = match parameters::installed_version(&paths).await {
+        Ok(version) => (version, check_postgres(&paths, version).await),
         Err(error) => (0, vec![problem(format!("{error:#}"))]),
     };
     let settings = Settings::new(node, std::sync::Arc::new(cluster), version);
     findings.extend(postgres);
-    findings.push(fencer(&paths));
-    findings.extend(watchdog(&settings.node.watchdog));
-    findings.extend(lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon).await);
-    findings.extend(examine_space(&settings).await);
+    findings.push(check_fencer(&paths));
+    findings.extend(check_watchdog(&settings.node.watchdog));
+    findings.extend(check_lease_firewall(settings.node.matriarch.lease_firewall, &paths, daemon).await);
+    findings.extend(check_space(&settings).await);
     findings.push(store);
-    findings.extend(cluster::members(&settings.node, view.as_ref()).await);
-    findings.extend(logins(&settings).await);
-    findings.extend(cluster::archiving(&settings).await);
+    findings.extend(cluster::check_members(&settings.node, view.as_ref()).await);
+    findings.extend(check_logins(&settings).await);
+    findings.extend(cluster::check_archiving(&settings).await);
     findings.extend(backups::examine(&settings, view.as_ref()).await);
-    findings.extend(ports(&settings, daemon));
-    findings.push(clock());
+    findings.extend(check_ports(&settings, daemon));
+    findings.push(check_clock());
     findings
 }
 
-fn configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
+fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
     let found = config::examine(path, config::process_environment()).0.0;
-    let exposed = config::left_open(path, config::process_environment()).0;
+    let exposed = config::unprotected_settings(path, config::process_environment()).0;
     let finding = |found: &Problem| match found.severity {
         Severity::Error => problem(found.to_string()),
         Severity::Warning => warning(found.to_string()),
@@ -136,7 +136,7 @@ fn configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
 }
 
 /// Checks that each port is free or used by this node.
-fn ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
+fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
     let taken = crate::settings::ports_in_use(&settings.node);
     let server = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
     let is_ours = |key: &str| if key == "restapi.listen" { daemon.is_some() } else { server };
@@ -161,11 +161,11 @@ fn ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
 }
 
 /// Checks the configured logins on the running server.
-async fn logins(settings: &Settings) -> Vec<DoctorFinding> {
+async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
     if !matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_))) {
         return Vec::new();
     }
-    let found = takeover::examine(settings).await;
+    let found = takeover::check_logins(settings).await;
     let mut findings: Vec<DoctorFinding> = found.obstacles.into_iter().map(problem).collect();
     findings.extend(found.advice.into_iter().map(warning));
     if findings.is_empty() {
@@ -175,7 +175,7 @@ async fn logins(settings: &Settings) -> Vec<DoctorFinding> {
 }
 
 /// Deadlines do not depend on the wall clock. Logs, schedules and certificates do.
-fn clock() -> DoctorFinding {
+fn check_clock() -> DoctorFinding {
     match crate::os::timer::is_synchronised() {
         Some(true) => fine("the clock is synchronised"),
         Some(false) => warning(
@@ -193,7 +193,7 @@ const PROGRAMS: [&str; 6] =
 const LOCKED: u64 = 64 << 20;
 
 /// Checks the PostgreSQL programs, and if they match the data directory.
-async fn postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
+async fn check_postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     for name in PROGRAMS {
         let program = Program::new(paths.program(name)).arg("--version");
@@ -214,7 +214,7 @@ async fn postgres(paths: &Paths, version: u32) -> Vec<DoctorFinding> {
 }
 
 /// Checks the fencer program and its permissions.
-fn fencer(paths: &Paths) -> DoctorFinding {
+fn check_fencer(paths: &Paths) -> DoctorFinding {
     let program = match FencerLaunch::new(paths) {
         Ok(post) => post.program,
         Err(error) => return problem(format!("the folder of this program is not known: {error}")),
@@ -244,9 +244,9 @@ fn fencer(paths: &Paths) -> DoctorFinding {
 }
 
 /// Checks the watchdog device without opening it, because opening it would start the timer.
-fn watchdog(section: &config::WatchdogConfig) -> Option<DoctorFinding> {
+fn check_watchdog(section: &config::WatchdogConfig) -> Option<DoctorFinding> {
     let device = section.device.display();
-    match (section.mode, wanted::lacking(section)) {
+    match (section.mode, wanted::why_unusable(section)) {
         (WatchdogMode::Off, _) => None,
         (_, None) => Some(fine(format!("the watchdog {device} can be used"))),
         (WatchdogMode::Required, Some(why)) => Some(problem(why)),
@@ -259,7 +259,11 @@ fn watchdog(section: &config::WatchdogConfig) -> Option<DoctorFinding> {
 
 /// Checks if the kernel takes the rules of the lease firewall. A running daemon may have permissions
 /// that this command lacks.
-async fn lease_firewall(mode: LeaseFirewall, paths: &Paths, daemon: Option<u32>) -> Option<DoctorFinding> {
+async fn check_lease_firewall(
+    mode: LeaseFirewall,
+    paths: &Paths,
+    daemon: Option<u32>,
+) -> Option<DoctorFinding> {
     let post =
         FencerLaunch::new(paths).ok().filter(|post| mode != LeaseFirewall::Off && post.program.is_file())?;
     // With the environment it keeps its permissions.
@@ -284,17 +288,17 @@ async fn lease_firewall(mode: LeaseFirewall, paths: &Paths, daemon: Option<u32>)
     })
 }
 
-async fn examine_space(settings: &Settings) -> Vec<DoctorFinding> {
+async fn check_space(settings: &Settings) -> Vec<DoctorFinding> {
     let of = settings.clone();
-    let mut findings = match off_loop(move || Ok(places(&of))).await {
+    let mut findings = match run_blocking(move || Ok(check_directories(&of))).await {
         Ok(findings) => findings,
         Err(error) => vec![problem(format!("the data directory could not be looked at: {error}"))],
     };
-    findings.push(snapshots(settings).await);
+    findings.push(check_snapshots(settings).await);
     findings
 }
 
-fn places(settings: &Settings) -> Vec<DoctorFinding> {
+fn check_directories(settings: &Settings) -> Vec<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
     let Some(above) = data.parent().filter(|above| above.is_dir()) else {
         return vec![warning(format!("{} does not exist yet, nor does the folder above it", data.display()))];
@@ -310,7 +314,7 @@ fn places(settings: &Settings) -> Vec<DoctorFinding> {
         findings.push(warning(format!(
             "the quarantine {} is on another file system than the data directory, so that nothing can be moved into it: {}",
             own.quarantine_dir.display(),
-            RemovalRefusal::QuarantineElsewhere.remedy()
+            RemovalRefusal::QuarantineElsewhere.advice()
         )));
     }
     findings.push(match data_dir::can_exchange(&settings.paths) {
@@ -320,13 +324,13 @@ fn places(settings: &Settings) -> Vec<DoctorFinding> {
         ),
         Err(error) => problem(format!("files cannot be renamed in {}: {error}", above.display())),
     });
-    findings.push(room(settings).unwrap_or_else(|error| {
+    findings.push(check_free_space(settings).unwrap_or_else(|error| {
         problem(format!("the space for a copy beside {} is not known: {error}", data.display()))
     }));
     findings
 }
 
-fn room(settings: &Settings) -> io::Result<DoctorFinding> {
+fn check_free_space(settings: &Settings) -> io::Result<DoctorFinding> {
     let (data, own) = (&settings.paths.data_dir, &settings.postgres.matriarch);
     let size = if data.exists() { list::size(data)?.0 } else { 0 };
     let (needed, free) =
@@ -347,7 +351,7 @@ fn room(settings: &Settings) -> io::Result<DoctorFinding> {
     )))
 }
 
-async fn snapshots(settings: &Settings) -> DoctorFinding {
+async fn check_snapshots(settings: &Settings) -> DoctorFinding {
     let own = &settings.postgres.matriarch;
     let subject = SnapshotSource {
         paths: settings.paths.clone(),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::data_dir::snapshot::{LONG, SHORT_COMMAND_TIMEOUT};
+use crate::data_dir::snapshot::{SHORT_COMMAND_TIMEOUT, SNAPSHOT_TIMEOUT};
 use crate::os::operator_command;
 use crate::os::program::Program;
 
@@ -21,11 +21,11 @@ pub(super) async fn probe(line: Option<&str>, data_dir: &Path) -> anyhow::Result
 }
 
 pub(super) async fn take(line: Option<&str>, data_dir: &Path, name: &str) -> anyhow::Result<()> {
-    program(line, "take", name)?.arg(data_dir).succeed(LONG).await?;
+    program(line, "take", name)?.arg(data_dir).succeed(SNAPSHOT_TIMEOUT).await?;
     Ok(())
 }
 
 pub(super) async fn free(line: Option<&str>, name: &str) -> anyhow::Result<()> {
-    program(line, "free", name)?.succeed(LONG).await?;
+    program(line, "free", name)?.succeed(SNAPSHOT_TIMEOUT).await?;
     Ok(())
 }

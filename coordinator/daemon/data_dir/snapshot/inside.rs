@@ -12,11 +12,12 @@ use anyhow::{Context as _, ensure};
 use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_ficlone, ioctl_getflags, ioctl_setflags, openat};
 
 use crate::data_dir::quarantine::UnfinishedEntry;
-use crate::data_dir::rename::{self, identity, nearest};
+use crate::data_dir::rename::{self, existing_ancestor, identity};
 use crate::data_dir::snapshot::{
-    DataDirSnapshot, LONG, SHORT_COMMAND_TIMEOUT, SnapshotDriver, SnapshotSource, magic, tool,
+    DataDirSnapshot, SHORT_COMMAND_TIMEOUT, SNAPSHOT_TIMEOUT, SnapshotDriver, SnapshotSource,
+    file_system_type, system_program,
 };
-use crate::postgres::off_loop;
+use crate::postgres::run_blocking;
 
 /// The magic number of btrfs (`BTRFS_SUPER_MAGIC`).
 const BTRFS: i64 = 0x9123_683E;
@@ -24,34 +25,37 @@ const BTRFS: i64 = 0x9123_683E;
 const TOP: u64 = 256;
 
 pub(super) async fn probe(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
-    let is_one = magic(data_dir)? == BTRFS && identity(data_dir).is_ok_and(|(_, inode)| inode == TOP);
+    let is_one =
+        file_system_type(data_dir)? == BTRFS && identity(data_dir).is_ok_and(|(_, inode)| inode == TOP);
     ensure!(is_one, "the data directory is no subvolume of btrfs");
     probe_reflink(data_dir, quarantine).await?;
-    tool("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
+    system_program("btrfs").arg("--version").succeed(SHORT_COMMAND_TIMEOUT).await?;
     Ok(())
 }
 
 pub(super) async fn take(subject: &SnapshotSource) -> anyhow::Result<PathBuf> {
     let quarantine = subject.quarantine.clone();
-    let begun = off_loop(move || {
+    let begun = run_blocking(move || {
         let begun = UnfinishedEntry::new(&quarantine, "snapshot", "data", "before a repair wrote over it");
         let begun = begun.map_err(io::Error::other)?;
         // The snapshot creates this directory itself.
         rename::remove_empty(begun.path()).map(|()| begun)
     });
     let begun = begun.await?;
-    let snapshot = tool("btrfs").args(["subvolume", "snapshot"]);
-    snapshot.arg(&subject.paths.data_dir).arg(begun.path()).succeed(LONG).await?;
+    let snapshot = system_program("btrfs").args(["subvolume", "snapshot"]);
+    snapshot.arg(&subject.paths.data_dir).arg(begun.path()).succeed(SNAPSHOT_TIMEOUT).await?;
     let paths = subject.paths.clone();
-    let kept = off_loop(move || {
-        begun.keep(&paths, Some(DataDirSnapshot::within(SnapshotDriver::Subvolume))).map_err(io::Error::other)
+    let kept = run_blocking(move || {
+        begun
+            .mark_complete(&paths, Some(DataDirSnapshot::within(SnapshotDriver::Subvolume)))
+            .map_err(io::Error::other)
     });
     Ok(kept.await?)
 }
 
 pub(super) async fn probe_reflink(data_dir: &Path, quarantine: &Path) -> anyhow::Result<()> {
     let (from, to) = (data_dir.to_owned(), quarantine.to_owned());
-    let shared = off_loop(move || shares_space(&from, &to)).await;
+    let shared = run_blocking(move || shares_space(&from, &to)).await;
     shared.context("files cannot share space between the data directory and the quarantine")
 }
 
@@ -60,7 +64,7 @@ pub(super) async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<Pat
     // files may differ in time.
     let given_up = CancelOnDrop(Arc::new(AtomicBool::new(false)));
     let (subject, told) = (subject.clone(), Arc::clone(&given_up.0));
-    let copied = off_loop(move || copy(&subject, &told)).await;
+    let copied = run_blocking(move || copy(&subject, &told)).await;
     drop(given_up);
     Ok(copied?)
 }
@@ -76,7 +80,7 @@ fn copy(subject: &SnapshotSource, given_up: &AtomicBool) -> io::Result<PathBuf> 
         return Err(io::ErrorKind::Interrupted.into());
     }
     begun
-        .keep(&subject.paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink)))
+        .mark_complete(&subject.paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink)))
         .map_err(io::Error::other)
 }
 
@@ -93,7 +97,7 @@ impl Drop for CancelOnDrop {
 fn shares_space(from: &Path, to: &Path) -> io::Result<()> {
     let nameless = |near: &Path| -> io::Result<File> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        Ok(openat(CWD, nearest(near)?.0, flags, Mode::RUSR | Mode::WUSR)?.into())
+        Ok(openat(CWD, existing_ancestor(near)?.0, flags, Mode::RUSR | Mode::WUSR)?.into())
     };
     let source = match File::open(from.join("PG_VERSION")) {
         Ok(file) => file,

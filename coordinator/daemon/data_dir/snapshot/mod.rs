@@ -13,20 +13,20 @@ use std::time::Duration;
 use rustix::fs::statfs;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::quarantine::record;
-use crate::data_dir::rename::nearest;
+use crate::data_dir::quarantine::write_ticket;
+use crate::data_dir::rename::existing_ancestor;
 use crate::data_dir::wal_backup::WalBackup;
 use crate::data_dir::{DataDirError, files, purge};
 use crate::os::program::Program;
 use crate::postgres::files::write;
 use crate::postgres::paths::outside_links;
 use crate::postgres::unfinished::UnfinishedWork;
-use crate::postgres::{Paths, Stopped, off_loop};
+use crate::postgres::{Paths, Stopped, run_blocking};
 
 /// Time limit for checking a driver and for deleting a snapshot.
 const SHORT_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for taking a snapshot. The operator's command may copy all data.
-const LONG: Duration = Duration::from_secs(3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Copy of the control file after crash recovery. It shows that the snapshot still belongs to the
 /// directory.
 pub(super) const RECOVERED: &str = "after-recovery";
@@ -93,7 +93,7 @@ pub enum SnapshotError {
 pub async fn probe(subject: &SnapshotSource) -> Vec<(SnapshotDriver, anyhow::Result<()>)> {
     let mut found = Vec::new();
     for driver in DRIVERS {
-        found.push((driver, driver.serves(subject).await));
+        found.push((driver, driver.is_usable(subject).await));
     }
     found
 }
@@ -111,7 +111,7 @@ pub async fn take(
     let failed = |driver| move |source| SnapshotError::Failed { driver, source };
     let mut lacks = Vec::new();
     for driver in DRIVERS {
-        if let Err(error) = driver.serves(subject).await {
+        if let Err(error) = driver.is_usable(subject).await {
             lacks.push(format!("{driver}: {error:#}"));
             continue;
         }
@@ -121,7 +121,7 @@ pub async fn take(
             )));
         }
         let of = subject.clone();
-        let known = off_loop(move || known(&of)).await.map_err(|error| failed(driver)(error.into()))?;
+        let known = run_blocking(move || known(&of)).await.map_err(|error| failed(driver)(error.into()))?;
         return match known {
             StateBeforeSnapshot::HalfGone => Ok(None),
             StateBeforeSnapshot::Taken(entry) => Ok(Some(entry)),
@@ -138,7 +138,7 @@ pub async fn take(
 ///
 /// # Errors
 /// Fails if a file cannot be read or written.
-pub fn recovered(entry: &Path, paths: &Paths) -> io::Result<()> {
+pub fn note_crash_recovery(entry: &Path, paths: &Paths) -> io::Result<()> {
     write(&entry.join(RECOVERED), &fs::read(paths.data_dir.join(CONTROL))?, 0o600)
 }
 
@@ -163,7 +163,7 @@ fn known(subject: &SnapshotSource) -> io::Result<StateBeforeSnapshot> {
         let entry = entry?.path();
         let is_kept = purge::read(&entry)
             .is_some_and(|ticket| ticket.done && ticket.snapshot.is_some_and(|snapshot| snapshot.taken));
-        if is_kept && (shows(purge::held(&entry).join(CONTROL)) || shows(entry.join(RECOVERED))) {
+        if is_kept && (shows(purge::content(&entry).join(CONTROL)) || shows(entry.join(RECOVERED))) {
             return Ok(StateBeforeSnapshot::Taken(entry));
         }
     }
@@ -172,7 +172,7 @@ fn known(subject: &SnapshotSource) -> io::Result<StateBeforeSnapshot> {
 
 impl SnapshotDriver {
     /// Checks if this driver can take a snapshot here.
-    async fn serves(self, subject: &SnapshotSource) -> anyhow::Result<()> {
+    async fn is_usable(self, subject: &SnapshotSource) -> anyhow::Result<()> {
         let data = &subject.paths.data_dir;
         if self != Self::Command && !outside_links(data)?.is_empty() {
             anyhow::bail!("tablespaces or the WAL lie outside of the data directory");
@@ -203,22 +203,22 @@ async fn take_elsewhere(subject: &SnapshotSource, saved_wal: &WalBackup) -> anyh
     let entry = saved_wal.directory().to_owned();
     // Delete what an interrupted attempt left.
     let of = entry.clone();
-    off_loop(move || clear(&of).map_err(io::Error::other)).await?;
+    run_blocking(move || clear(&of).map_err(io::Error::other)).await?;
     let name = format!("matriarch-{}", entry.file_name().unwrap_or_default().to_string_lossy());
     let command = subject.command.clone();
     let begun =
         DataDirSnapshot { driver: SnapshotDriver::Command, name: Some(name.clone()), command, taken: false };
     let (of, noted) = (entry.clone(), begun.clone());
-    off_loop(move || note(&of, Some(noted)).map_err(io::Error::other)).await?;
+    run_blocking(move || note(&of, Some(noted)).map_err(io::Error::other)).await?;
     let taken = elsewhere::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
     let of = entry.clone();
     if let Err(error) = taken {
         // If this fails, the next attempt or the deletion of the entry removes it.
-        let _ = off_loop(move || clear(&of).map_err(io::Error::other)).await;
+        let _ = run_blocking(move || clear(&of).map_err(io::Error::other)).await;
         return Err(error);
     }
     let whole = DataDirSnapshot { taken: true, ..begun };
-    off_loop(move || note(&of, Some(whole)).map_err(io::Error::other)).await?;
+    run_blocking(move || note(&of, Some(whole)).map_err(io::Error::other)).await?;
     Ok(entry)
 }
 
@@ -235,7 +235,7 @@ fn clear(entry: &Path) -> Result<(), DataDirError> {
 
 fn note(entry: &Path, snapshot: Option<DataDirSnapshot>) -> Result<(), DataDirError> {
     let ticket = purge::read(entry).ok_or(DataDirError::NotOurs { path: entry.to_owned() })?;
-    record(entry, &super::quarantine::Ticket { snapshot, ..ticket })
+    write_ticket(entry, &super::quarantine::Ticket { snapshot, ..ticket })
 }
 
 impl DataDirSnapshot {
@@ -267,12 +267,12 @@ impl std::fmt::Display for SnapshotDriver {
 }
 
 /// Returns the file system type at this path (`statfs(2)`).
-fn magic(path: &Path) -> io::Result<i64> {
-    Ok(statfs(nearest(path)?.0)?.f_type)
+fn file_system_type(path: &Path) -> io::Result<i64> {
+    Ok(statfs(existing_ancestor(path)?.0)?.f_type)
 }
 
 /// Returns a system program. It may be in a directory that is only in the `PATH` of root.
-fn tool(name: &str) -> Program {
+fn system_program(name: &str) -> Program {
     let usual = ["/usr/sbin", "/sbin"].map(|folder| Path::new(folder).join(name));
     let path = usual.into_iter().find(|path| path.is_file()).unwrap_or_else(|| name.into());
     Program::new(path).in_c_locale()
@@ -295,7 +295,7 @@ mod tests {
         let begun = UnfinishedEntry::new(&paths.beside(".quarantine"), "snapshot", "data", "a test").unwrap();
         fs::create_dir(begun.path().join("global")).unwrap();
         fs::copy(paths.data_dir.join(CONTROL), begun.path().join(CONTROL)).unwrap();
-        begun.keep(paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink))).unwrap()
+        begun.mark_complete(paths, Some(DataDirSnapshot::within(SnapshotDriver::Reflink))).unwrap()
     }
 
     #[test]
@@ -311,7 +311,7 @@ mod tests {
         let changed = [fs::read(&control).unwrap(), vec![1]].concat();
         fs::write(&control, changed).unwrap();
         assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::New), "a server ran");
-        recovered(&entry, &paths).unwrap();
+        note_crash_recovery(&entry, &paths).unwrap();
         assert!(matches!(known(&of).unwrap(), StateBeforeSnapshot::Taken(_)), "only crash recovery did");
         let mark = UnfinishedMark { what: "a rewind".into(), ..UnfinishedMark::default() };
         UnfinishedWork::Rewind.mark(&paths, &mark).unwrap();
@@ -356,7 +356,7 @@ mod tests {
             command: Some(line),
             taken: true,
         };
-        off_loop(move || snapshot.release().map_err(io::Error::other)).await.unwrap();
+        run_blocking(move || snapshot.release().map_err(io::Error::other)).await.unwrap();
         let data = paths.data_dir.display();
         assert_eq!(
             fs::read_to_string(&said).unwrap(),

@@ -7,11 +7,11 @@ use config::LeaseFirewall;
 use dcs::Moment;
 use fencing::protocol::{FencerCommand, FencerReport, FirewallPort, FirewallState};
 
-use crate::lease::fencer::{CONFIRM, FencerClient, FencerClientState, Unguarded};
+use crate::lease::fencer::{CONFIRM_TIMEOUT, FencerClient, FencerClientState, Unguarded};
 use crate::settings::Settings;
 
 /// How often a required firewall that failed is tested again.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What follows if the kernel refuses the rules of a required firewall.
 pub const REFUSED: &str = "matriarch.lease_firewall is required, and the kernel does not take its rules";
@@ -75,21 +75,21 @@ impl FencerClient {
     pub fn set_firewall(&self, wanted: WantedFirewall) {
         let mut state = self.state();
         let failed = matches!(self.firewall(), FirewallState::Failed(_));
-        let again = wanted.required && failed && Moment::now().since(state.tested) >= AGAIN;
+        let again = wanted.required && failed && Moment::now().since(state.tested) >= RETEST_INTERVAL;
         if again || state.firewall.as_ref() != Some(&wanted) {
             state.firewall = Some(wanted);
             state.send_firewall();
         }
     }
 
-    /// Waits until a required firewall was tested, at most for `patience`.
-    pub async fn test_firewall(&self, patience: Duration) {
+    /// Waits until a required firewall was tested, at most for `time_limit`.
+    pub async fn test_firewall(&self, time_limit: Duration) {
         if self.state().firewall.as_ref().is_some_and(|wanted| wanted.required) {
             let mut reports = self.reports.subscribe();
             let tested = |report: &Option<FencerReport>| {
                 report.is_some_and(|report| report.firewall != FirewallState::Off)
             };
-            let _ = tokio::time::timeout(patience, reports.wait_for(tested)).await;
+            let _ = tokio::time::timeout(time_limit, reports.wait_for(tested)).await;
         }
     }
 
@@ -111,13 +111,13 @@ impl FencerClient {
         let is_active = |state| state == FirewallState::Active;
         let active = reports.wait_for(|report| report.is_some_and(|report| is_active(report.firewall)));
         // If it is still not active after this time, the state is checked below.
-        let _ = tokio::time::timeout(CONFIRM, active).await;
+        let _ = tokio::time::timeout(CONFIRM_TIMEOUT, active).await;
         if is_active(self.firewall()) {
             return Ok(());
         }
         let why = "matriarch.lease_firewall is required, and matriarch-fencer has not set up its rules; if it is from an \
                    older version, kill it: another one is started";
-        Err(Unguarded::Unwatched(self.without_firewall().unwrap_or_else(|| why.to_owned())))
+        Err(Unguarded::NoWatchdog(self.without_firewall().unwrap_or_else(|| why.to_owned())))
     }
 
     /// Logs a change of the firewall's state.

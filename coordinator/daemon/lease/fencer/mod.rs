@@ -24,7 +24,7 @@ use fencing::process_table::DataDirIdentity;
 use fencing::protocol::{FencerCommand, FencerReport, FirewallState, WatchdogState};
 
 /// Time limit for the fencer to confirm an order.
-const CONFIRM: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connection to the fencer, and its last state.
 #[derive(Debug)]
@@ -70,14 +70,14 @@ struct FencerClientState {
 #[derive(Debug, thiserror::Error)]
 pub enum Unguarded {
     /// The fencer did not confirm that it is armed.
-    #[error("matriarch-fencer has not confirmed within {CONFIRM:?} that it is armed")]
-    Unarmed,
+    #[error("matriarch-fencer has not confirmed within {CONFIRM_TIMEOUT:?} that it is armed")]
+    NotArmed,
     /// The fencer may still use a deadline that is too late.
     #[error("matriarch-fencer has not confirmed that its deadline is that of the shorter lease")]
-    Unbound,
+    NotShortened,
     /// The kernel watchdog or the lease firewall is required but not active.
     #[error("{0}")]
-    Unwatched(String),
+    NoWatchdog(String),
 }
 
 impl Default for FencerClient {
@@ -90,13 +90,13 @@ impl Default for FencerClient {
 impl FencerClient {
     /// Arms the fencer for the instance that `wanted` returns, or disarms it. Returns the number of
     /// the order. If `restart_checks`, sends the order even if nothing changed.
-    pub fn fit(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
+    pub fn update(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
         let mut state = self.state();
         let wanted = wanted();
         if afresh || !state.told || wanted.is_some() != state.wanted.is_some() {
             state.wanted = wanted;
             state.number += 1;
-            state.order();
+            state.send_command();
             self.ordered.notify_one();
         }
         state.number
@@ -113,7 +113,7 @@ impl FencerClient {
     pub fn extend(&self, epoch: Epoch, sent: Moment, end: Moment) {
         let deadline = Deadline::of(epoch, sent, end, Now::read());
         let mut state = self.state();
-        let latest = state.latest.map_or(deadline, |before| before.then(deadline));
+        let latest = state.latest.map_or(deadline, |before| before.updated(deadline));
         state.latest = Some(latest);
         if state.wanted.is_some() {
             state.number += 1;
@@ -128,7 +128,7 @@ impl FencerClient {
     ///
     /// # Errors
     /// Fails if the fencer does not confirm in time.
-    pub async fn bound(&self, sent: Moment, end: Moment) -> Result<(), Unguarded> {
+    pub async fn shorten(&self, sent: Moment, end: Moment) -> Result<(), Unguarded> {
         let bound = Deadline::of(Epoch(0), sent, end, Now::read());
         let mut reports = self.reports.subscribe();
         let number = {
@@ -148,8 +148,8 @@ impl FencerClient {
             state.number
         };
         let heard = |report: &Option<FencerReport>| report.is_none_or(|report| report.number >= number);
-        let settled = tokio::time::timeout(2 * CONFIRM, reports.wait_for(heard)).await;
-        settled.map_err(|_| Unguarded::Unbound)?.map_err(|_| Unguarded::Unbound).map(drop)
+        let settled = tokio::time::timeout(2 * CONFIRM_TIMEOUT, reports.wait_for(heard)).await;
+        settled.map_err(|_| Unguarded::NotShortened)?.map_err(|_| Unguarded::NotShortened).map(drop)
     }
 
     /// Sets how long a server may run without a lease.
@@ -158,7 +158,7 @@ impl FencerClient {
     }
 
     /// Sets the postmaster of the instance. `handle` creates a pidfd if the process is a new one.
-    pub fn cover(&self, pid: u32, handle: impl FnOnce() -> std::io::Result<OwnedFd>) {
+    pub fn set_postmaster(&self, pid: u32, handle: impl FnOnce() -> std::io::Result<OwnedFd>) {
         let mut state = self.state();
         if state.postmaster.as_ref().is_some_and(|(before, _)| *before == pid) {
             return;
@@ -188,31 +188,31 @@ impl FencerClient {
         let armed = |report: &Option<FencerReport>| {
             report.is_some_and(|report| report.armed && report.number >= number)
         };
-        let confirmed = tokio::time::timeout(CONFIRM, reports.wait_for(armed)).await;
-        confirmed.map_err(|_| Unguarded::Unarmed)?.map_err(|_| Unguarded::Unarmed)?;
+        let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, reports.wait_for(armed)).await;
+        confirmed.map_err(|_| Unguarded::NotArmed)?.map_err(|_| Unguarded::NotArmed)?;
         self.confirm_firewall().await?;
         let required =
-            self.state().watch.as_ref().filter(|wanted| wanted.required).map(|wanted| wanted.patience);
-        let Some(patience) = required else { return Ok(()) };
+            self.state().watch.as_ref().filter(|wanted| wanted.required).map(|wanted| wanted.time_limit);
+        let Some(time_limit) = required else { return Ok(()) };
         let settled =
             |report: &Option<FencerReport>| report.is_some_and(|report| report.watch != WatchdogState::Off);
         // If the watchdog is still off after this time, that is checked below.
-        let _ = tokio::time::timeout(CONFIRM + patience, reports.wait_for(settled)).await;
+        let _ = tokio::time::timeout(CONFIRM_TIMEOUT + time_limit, reports.wait_for(settled)).await;
         let active =
             self.reports.borrow().is_some_and(|report| matches!(report.watch, WatchdogState::Active(_)));
         if active {
             return Ok(());
         }
-        let why = self.unwatched();
-        Err(Unguarded::Unwatched(
+        let why = self.without_watchdog();
+        Err(Unguarded::NoWatchdog(
             why.unwrap_or_else(|| "watchdog.mode is required, and it is not active".to_owned()),
         ))
     }
 
     /// Returns the state of the fencer for the REST API.
-    pub fn guard(&self) -> FencerStatus {
+    pub fn status(&self) -> FencerStatus {
         let report = *self.reports.borrow();
-        let last = (*self.fired()).map(|fired| FencerKill {
+        let last = (*self.last_kill()).map(|fired| FencerKill {
             at: fired.at,
             processes: fired.processes,
             signalled: Duration::from_micros(fired.signalled_us),
@@ -235,17 +235,21 @@ impl FencerClient {
     }
 
     /// The last known kill at a deadline.
-    fn fired(&self) -> MutexGuard<'_, Option<LastKill>> {
+    fn last_kill(&self) -> MutexGuard<'_, Option<LastKill>> {
         self.fired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends the current order to a fencer that is about to start. The order waits in the socket,
     /// so it takes effect even if this daemon ends first.
-    fn brief(&self, link: &OwnedFd) {
+    fn send_initial_command(&self, link: &OwnedFd) {
         let mut state = self.state();
         if let Some(home) = state.wanted.clone() {
             state.number += 1;
-            say(link, &state.arming(&home), state.postmaster.as_ref().map(|(_, handle)| handle));
+            send_without_blocking(
+                link,
+                &state.arm_command(&home),
+                state.postmaster.as_ref().map(|(_, handle)| handle),
+            );
         }
     }
 
@@ -256,7 +260,7 @@ impl FencerClient {
         self.reports.send_replace(Some(report));
         state.link = Some(link);
         state.told = false;
-        state.send(&state.wish(), false);
+        state.send(&state.command(), false);
         state.send_rest_port();
         state.send_firewall();
         if let Some(deadline) = state.latest.filter(|latest| report.armed && report.until > latest.boot) {
@@ -266,12 +270,12 @@ impl FencerClient {
         }
         if state.wanted.is_some() {
             state.number += 1;
-            state.order();
+            state.send_command();
         }
     }
 
     /// Returns true if the fencer has not answered the last order yet.
-    fn awaits(&self, last: &FencerReport) -> bool {
+    fn awaits_answer(&self, last: &FencerReport) -> bool {
         let state = self.state();
         last.number < if state.told { state.number } else { state.bounded }
     }
@@ -279,7 +283,7 @@ impl FencerClient {
     fn disconnect(&self) {
         let mut state = self.state();
         (state.link, state.told, state.bounded) = (None, false, 0);
-        state.remote.lose_fencer();
+        state.remote.note_fencer_lost();
         self.reports.send_replace(None);
     }
 
@@ -290,17 +294,17 @@ impl FencerClient {
 
 impl FencerClientState {
     /// Sends the current order.
-    fn order(&mut self) {
+    fn send_command(&mut self) {
         (self.told, self.remote.current) = (self.link.is_some(), None);
         match self.wanted.clone() {
-            Some(home) => self.send(&self.arming(&home), true),
+            Some(home) => self.send(&self.arm_command(&home), true),
             None => self.send(&FencerCommand::Disarm { number: self.number }, false),
         }
     }
 
-    fn arming(&self, home: &DataDirIdentity) -> FencerCommand {
+    fn arm_command(&self, home: &DataDirIdentity) -> FencerCommand {
         let now = Now::read();
-        let deadline = self.latest.filter(|latest| !latest.passed(now));
+        let deadline = self.latest.filter(|latest| !latest.has_passed(now));
         let deadline = deadline.unwrap_or_else(|| Deadline::grace(self.grace, now));
         FencerCommand::Arm { number: self.number, deadline, home: home.clone() }
     }
@@ -308,20 +312,20 @@ impl FencerClientState {
     fn send(&self, order: &FencerCommand, with_postmaster: bool) {
         if let Some(link) = &self.link {
             let postmaster = self.postmaster.as_ref().filter(|_| with_postmaster);
-            say(link, order, postmaster.map(|(_, handle)| handle));
+            send_without_blocking(link, order, postmaster.map(|(_, handle)| handle));
         }
     }
 
     fn send_rest_port(&self) {
         if let Some(link) = &self.link {
-            say(link, &FencerCommand::RestPort, self.rest_port.as_ref());
+            send_without_blocking(link, &FencerCommand::RestPort, self.rest_port.as_ref());
         }
     }
 }
 
 /// Sends a message without blocking. If it is lost, the older deadline stays, or the order is not
 /// confirmed.
-fn say(link: &OwnedFd, order: &FencerCommand, attached: Option<&OwnedFd>) {
+fn send_without_blocking(link: &OwnedFd, order: &FencerCommand, attached: Option<&OwnedFd>) {
     let message = order.encode();
     let message = [std::io::IoSlice::new(&message)];
     let handles: Vec<_> = attached.iter().map(|handle| handle.as_fd()).collect();

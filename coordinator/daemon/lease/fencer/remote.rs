@@ -21,7 +21,7 @@ pub struct GivenTerms {
 
 impl GivenTerms {
     /// Notes that the fencer has ended or does not answer.
-    pub fn lose_fencer(&mut self) {
+    pub fn note_fencer_lost(&mut self) {
         (self.current, self.unknown) = (None, self.last);
     }
 }

@@ -15,16 +15,16 @@ use crate::lease::fencer::{FencerLaunch, supervisor};
 const ANSWER: i64 = 300_000_000;
 
 /// Returns the port. `None` if no daemon ran here a moment ago.
-pub fn former(post: &FencerLaunch) -> Option<TcpListener> {
-    let answered = ask(post);
+pub fn inherited_listener(launch: &FencerLaunch) -> Option<TcpListener> {
+    let answered = ask(launch);
     answered.unwrap_or_else(|error| {
         tracing::warn!("the REST port of the daemon before is not taken over: {error}");
         None
     })
 }
 
-fn ask(post: &FencerLaunch) -> io::Result<Option<TcpListener>> {
-    let Some(link) = supervisor::reach(post)? else { return Ok(None) };
+fn ask(launch: &FencerLaunch) -> io::Result<Option<TcpListener>> {
+    let Some(link) = supervisor::connect_to_former(launch)? else { return Ok(None) };
     send(&link.socket, &FencerCommand::RestPort.encode(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
     let limit = Timespec { tv_sec: 0, tv_nsec: ANSWER };
     if poll(&mut [PollFd::new(&link.socket, PollFlags::IN)], Some(&limit))? == 0 {

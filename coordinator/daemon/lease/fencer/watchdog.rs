@@ -18,13 +18,13 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedWatchdog {
     /// Settings for the fencer.
-    pub wish: WatchdogSettings,
+    pub settings: WatchdogSettings,
     /// True if Postgres must not accept writes without a watchdog.
     pub required: bool,
     /// The setting `loop_wait`. Patroni logs the difference between the timeout and it.
     pub loop_wait: Duration,
     /// Time until the watchdog must be active. The first ping may have to wait for a renewal.
-    pub patience: Duration,
+    pub time_limit: Duration,
 }
 
 /// Returns the watchdog for a lease of `ttl`, or `None` if it is off. `store_clock` is the clock
@@ -48,7 +48,7 @@ pub fn wanted(
     let timeout = if left * 3 < seconds { seconds / 2 } else { left };
     let short = |seconds: u64| u16::try_from(seconds).unwrap_or(u16::MAX);
     Some(WantedWatchdog {
-        wish: WatchdogSettings {
+        settings: WatchdogSettings {
             device: section.device.clone(),
             testing: section.testing,
             timeout: short(timeout.clamp(1, limit)),
@@ -56,40 +56,40 @@ pub fn wanted(
         },
         required: section.mode == WatchdogMode::Required,
         loop_wait,
-        patience: ttl * 2 / 5,
+        time_limit: ttl * 2 / 5,
     })
 }
 
 impl FencerClient {
     /// Sets the watchdog that the fencer uses while it is armed.
-    pub fn watch(&self, wanted: Option<WantedWatchdog>) {
+    pub fn set_watchdog(&self, wanted: Option<WantedWatchdog>) {
         let mut state = self.state();
         if state.watch != wanted {
             state.watch = wanted;
             state.refused = None;
-            state.send(&state.wish(), false);
+            state.send(&state.command(), false);
         }
     }
 
     /// Returns why this node may not lead, if a required watchdog cannot be used.
-    pub fn unwatched(&self) -> Option<String> {
+    pub fn without_watchdog(&self) -> Option<String> {
         let said = self.reports.borrow().map(|report| report.watch).unwrap_or_default();
         let state = self.state();
         let wanted = state.watch.as_ref().filter(|wanted| wanted.required)?;
-        let device = &wanted.wish.device;
+        let device = &wanted.settings.device;
         let refused = state.refused.filter(|(when, _)| Moment::now().since(*when) < PAUSE_AFTER_FAILURE);
         match (said, refused) {
             (WatchdogState::Active(_), _) => None,
             (WatchdogState::Off, None) => {
-                missing(device).map(|error| sentence(device, WatchdogState::Failed(error)))
+                access_error(device).map(|error| message(device, WatchdogState::Failed(error)))
             }
-            (WatchdogState::Off, Some((_, watch))) | (watch, _) => Some(sentence(device, watch)),
+            (WatchdogState::Off, Some((_, watch))) | (watch, _) => Some(message(device, watch)),
         }
     }
 
     /// Logs why this node may not lead without its watchdog, once for each reason.
-    pub fn complain(&self) {
-        let why = self.unwatched();
+    pub fn log_missing_watchdog(&self) {
+        let why = self.without_watchdog();
         let mut state = self.state();
         if state.complained != why {
             match &why {
@@ -101,13 +101,13 @@ impl FencerClient {
     }
 
     /// Logs a change of the watchdog's state.
-    pub(crate) fn note(&self, before: WatchdogState, now: WatchdogState) {
+    pub(crate) fn log_change(&self, before: WatchdogState, now: WatchdogState) {
         if before == now {
             return;
         }
         let mut state = self.state();
         let Some(wanted) = state.watch.clone() else { return };
-        let device = wanted.wish.device.display();
+        let device = wanted.settings.device.display();
         match now {
             WatchdogState::Active(seconds) => {
                 let became = if matches!(before, WatchdogState::Active(_)) { "updated" } else { "activated" };
@@ -127,7 +127,7 @@ impl FencerClient {
             }
             WatchdogState::TooLong(seconds) => tracing::warn!(
                 "Watchdog timeout {seconds} seconds does not ensure safe termination within {} seconds: it is not used",
-                wanted.wish.limit
+                wanted.settings.limit
             ),
             WatchdogState::Failed(error) => tracing::debug!(
                 "Could not activate Linux watchdog device at {device}: {}",
@@ -138,23 +138,23 @@ impl FencerClient {
 }
 
 impl super::FencerClientState {
-    pub(crate) fn wish(&self) -> FencerCommand {
-        FencerCommand::Watch(self.watch.as_ref().map(|wanted| wanted.wish.clone()))
+    pub(crate) fn command(&self) -> FencerCommand {
+        FencerCommand::Watch(self.watch.as_ref().map(|wanted| wanted.settings.clone()))
     }
 }
 
 /// Returns why the device cannot be used now. Does not open the device, because that would start
 /// it.
-pub fn lacking(section: &config::WatchdogConfig) -> Option<String> {
-    missing(&section.device).map(|error| sentence(&section.device, WatchdogState::Failed(error)))
+pub fn why_unusable(section: &config::WatchdogConfig) -> Option<String> {
+    access_error(&section.device).map(|error| message(&section.device, WatchdogState::Failed(error)))
 }
 
 /// Returns the error that a write to the device would give.
-fn missing(device: &Path) -> Option<i32> {
+fn access_error(device: &Path) -> Option<i32> {
     rustix::fs::access(device, rustix::fs::Access::WRITE_OK).err().map(rustix::io::Errno::raw_os_error)
 }
 
-fn sentence(device: &Path, watch: WatchdogState) -> String {
+fn message(device: &Path, watch: WatchdogState) -> String {
     let why = match watch {
         WatchdogState::TooLong(seconds) => {
             return format!(
@@ -182,7 +182,7 @@ mod tests {
         let section =
             config::WatchdogConfig { mode, device: "/dev/watchdog".into(), safety_margin, testing: false };
         let ttl = Duration::from_secs(ttl);
-        let wish = wanted(&section, ttl, ttl, dcs::ETCD_CLOCK).unwrap().wish;
+        let wish = wanted(&section, ttl, ttl, dcs::ETCD_CLOCK).unwrap().settings;
         (wish.timeout, wish.limit)
     }
 

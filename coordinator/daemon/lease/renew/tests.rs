@@ -15,26 +15,26 @@ use crate::store::StoreConnection;
 #[tokio::test]
 async fn a_lost_answer_to_a_new_ttl_does_not_end_the_lease() {
     // This is shorter than the pause before a second attempt, so the first lost answer is the result.
-    let (patience, faults) = (Duration::from_millis(5), FaultQueue::default());
+    let (time_limit, faults) = (Duration::from_millis(5), FaultQueue::default());
     let keys = ClusterKeys::new("service", "batman");
     let terms = LeaseSettings {
         me: NodeName::new("n1").unwrap(),
         connection: StoreConnection::Nowhere(String::new()),
         keys: keys.clone(),
         ttl: Duration::from_secs(30),
-        patience,
+        time_limit,
         paths: Paths::new("/nonexistent/data"),
-        post: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
+        fencer: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
     };
     let publish = Arc::new(watch::Sender::new(LeaseState::default()));
     let mut renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));
-    renewer.dcs = Some(Dcs::in_faulty_memory(MemoryStore::new(), keys, patience, faults.clone()));
+    renewer.dcs = Some(Dcs::in_faulty_memory(MemoryStore::new(), keys, time_limit, faults.clone()));
     assert!(
         renewer.acquire(TimelineClaim { timeline: Timeline(1), ..TimelineClaim::default() }).await.unwrap()
     );
     let before = renewer.publish.borrow().leading().unwrap().epoch;
 
-    faults.plant(RequestKind::Write, RequestFault::LoseReply);
+    faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
     renewer.set_ttl(Duration::from_secs(20)).await;
     assert_eq!((faults.waiting(), renewer.moving), (0, true));
     for _ in 0..2 {
@@ -65,9 +65,9 @@ async fn a_release_does_not_wait_for_a_silent_store() {
         connection: StoreConnection::Network(Box::new(store)),
         keys: ClusterKeys::new("service", "batman"),
         ttl: Duration::from_secs(30),
-        patience: Duration::from_secs(1),
+        time_limit: Duration::from_secs(1),
         paths: Paths::new("/nonexistent/data"),
-        post: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
+        fencer: FencerLaunch { program: PathBuf::new(), folder: PathBuf::new() },
     };
     let publish = Arc::new(watch::Sender::new(LeaseState::default()));
     let renewer = Renewer::new(terms, publish, Arc::default(), watch::Sender::new(Duration::ZERO));

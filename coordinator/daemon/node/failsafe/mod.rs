@@ -19,10 +19,10 @@ use dcs::{ClusterView, Epoch, FailsafeRecords, Lsn, Moment, Revision, StoreError
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
-use crate::lease::{LeaseState, chain};
+use crate::lease::{LeaseState, error_chain};
 use crate::log::RateLimit;
 use crate::node::Node;
-use crate::node::failsafe::promise::{LONGEST, VOTE_TTLS};
+use crate::node::failsafe::promise::{MAX_PROMISE, VOTE_TTLS};
 
 /// Allowed clock error of a member, the same as for etcd. NTP adjusts both.
 const MEMBER_CLOCK: u64 = dcs::ETCD_CLOCK;
@@ -47,18 +47,18 @@ impl Failsafe {
 
     /// Returns the known promises. Read the lease first: a node that promises checks its lease
     /// before it saves the promise, so at least one of the two is always visible.
-    pub fn facts(&self) -> FailsafeState {
+    pub fn observation(&self) -> FailsafeState {
         FailsafeState {
             unconfirmed: self.record.unconfirmed.clone(),
             leaves: self.leaves.known.clone(),
             votes: self.votes.known.clone(),
-            promise: self.promises.binding(),
+            promise: self.promises.valid_promise(),
             slots: self.promises.slots(),
         }
     }
 
     /// Why the record of members was not written, if the last write failed.
-    pub fn unwritten(&self) -> Option<String> {
+    pub fn write_error(&self) -> Option<String> {
         self.record.failed.clone()
     }
 
@@ -66,7 +66,7 @@ impl Failsafe {
     pub fn until(&self, epoch: Option<Epoch>) -> Option<Moment> {
         match epoch {
             Some(epoch) => self.active.filter(|(of, _)| *of == epoch).map(|(_, until)| until),
-            None => self.promises.binding().map(|promise| promise.until),
+            None => self.promises.valid_promise().map(|promise| promise.until),
         }
     }
 
@@ -82,23 +82,23 @@ impl Failsafe {
 
 impl Node {
     /// Asks these members for permission to continue as leader in the current epoch.
-    pub(crate) fn seek_leave(&mut self, names: &BTreeSet<config::NodeName>) {
+    pub(crate) fn request_promises(&mut self, names: &BTreeSet<config::NodeName>) {
         let Some(held) = self.lease.state.borrow().leading() else { return };
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let question = FailsafeQuestion { held, span: self.config.settings.cluster.ttl, votes: false };
-        let about = self.introduction();
+        let about = self.request_body();
         for name in names {
             self.failsafe.leaves.ask(name, address(&view, name), &question, &about);
         }
     }
 
     /// Asks these members, and this node, to vote against the leader of `epoch`.
-    pub(crate) fn seek_votes(&mut self, names: &BTreeSet<NodeName>, epoch: Epoch) {
+    pub(crate) fn request_votes(&mut self, names: &BTreeSet<NodeName>, epoch: Epoch) {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let (me, ttl) = (self.config.settings.node.name.clone(), self.config.settings.cluster.ttl);
         let now = Moment::now();
         let held = HeldLease { epoch, revision: Revision(0), soft: now, hard: now };
-        let question = FailsafeQuestion { held, span: (ttl * VOTE_TTLS).min(LONGEST), votes: true };
+        let question = FailsafeQuestion { held, span: (ttl * VOTE_TTLS).min(MAX_PROMISE), votes: true };
         let about = Map::from_iter([("name".to_owned(), Value::from(me.as_str()))]);
         for name in names.iter().filter(|name| **name != me) {
             self.failsafe.votes.ask(name, address(&view, name), &question, &about);
@@ -115,33 +115,40 @@ impl Node {
     }
 
     /// The data that a leader sends about itself, as in Patroni.
-    fn introduction(&self) -> Map<String, Value> {
+    fn request_body(&self) -> Map<String, Value> {
         let node = &self.config.settings.node;
-        let slots: Map<String, Value> = self.postgres.instance.look().map_or_else(Map::new, |(_, look)| {
-            let own = coordinator::tags::slot_name(node.name.as_str()).into_owned();
-            let slots = look.slots.iter();
-            slots
-                .filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?.into())))
-                .chain([(own, look.write.0.into())])
-                .collect()
-        });
+        let slots: Map<String, Value> =
+            self.postgres.instance.last_status().map_or_else(Map::new, |(_, server_status)| {
+                let own = coordinator::tags::slot_name(node.name.as_str()).into_owned();
+                let slots = server_status.slots.iter();
+                slots
+                    .filter_map(|slot| Some((slot.name.clone(), slot.confirmed.or(slot.restart)?.into())))
+                    .chain([(own, server_status.write.0.into())])
+                    .collect()
+            });
         let (address, database) = (&self.config.settings.server.address, &node.postgresql.database);
         let mut about = Map::new();
         about.insert("name".into(), node.name.as_str().into());
         about.insert("conn_url".into(), format!("postgres://{address}/{database}").into());
         about.insert("api_url".into(), node.restapi.api_url().into());
         about.insert("slots".into(), slots.into());
-        if let Some((_, look)) = self.postgres.instance.look() {
-            about.insert("timeline".into(), look.timeline.0.into());
+        if let Some((_, server_status)) = self.postgres.instance.last_status() {
+            about.insert("timeline".into(), server_status.timeline.0.into());
         }
         about
     }
 
     /// Extends the deadlines of the lease, because enough members have promised.
-    pub(crate) fn go_on(&mut self, epoch: Epoch, sent: Moment, span: std::time::Duration, until: Moment) {
+    pub(crate) fn extend_lease(
+        &mut self,
+        epoch: Epoch,
+        sent: Moment,
+        span: std::time::Duration,
+        until: Moment,
+    ) {
         let mut granted = authority(span, sent, MEMBER_CLOCK);
         granted.soft = granted.soft.min(until);
-        if self.lease.go_on(epoch, sent, granted) {
+        if self.lease.extend_in_failsafe_mode(epoch, sent, granted) {
             if self.failsafe.active.is_none_or(|(of, _)| of != epoch) {
                 tracing::warn!(
                     "the store does not answer: going on as leader, because enough members agree (failsafe_mode)"
@@ -162,11 +169,11 @@ impl Node {
     /// ended. A member that cannot be reached waits until its promise expires.
     pub(crate) fn give_promises_back(&mut self, epoch: Epoch) {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let about = self.introduction();
+        let about = self.request_body();
         for (name, url) in self.failsafe.leaves.promised(epoch) {
             let published = view.members.get(&name).and_then(|member| member.api_url.as_deref());
             let url = published.map_or(url, failsafe_url);
-            self.failsafe.leaves.let_go(&name, url, epoch, &about);
+            self.failsafe.leaves.release_promise(&name, url, epoch, &about);
         }
     }
 }
@@ -186,13 +193,13 @@ fn failsafe_url(api_url: &str) -> String {
 /// The part of the question that only matriarch understands. A span of zero releases the promise.
 /// In an epoch, the leader key's revision and then `nonce` always grow, even after a reboot that
 /// resets the clock.
-fn terms(epoch: Epoch, revision: Revision, sent: Moment, span: Duration, vote: bool) -> Value {
+fn lease_fields(epoch: Epoch, revision: Revision, sent: Moment, span: Duration, vote: bool) -> Value {
     let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     json!({"epoch": epoch.0, "revision": revision.0, "nonce": sent.0, "millis": millis, "vote": vote})
 }
 
 /// Delay before a failed write is tried again.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The last write of the record, and writes in progress.
 #[derive(Debug, Default)]
@@ -204,7 +211,7 @@ pub struct FailsafeRecord {
     last: Option<(Epoch, Revision)>,
     writing: JoinSet<Result<bool, StoreError>>,
     again: Moment,
-    said: RateLimit,
+    log_limit: RateLimit,
     /// Why the last write failed.
     failed: Option<String>,
 }
@@ -218,13 +225,13 @@ impl FailsafeRecord {
                 self.last = None;
                 "it was written meanwhile, or this node does not lead any more".to_owned()
             }
-            Some(Ok(Err(error))) => chain(&error),
+            Some(Ok(Err(error))) => error_chain(&error),
             Some(Err(error)) => error.to_string(),
             None => return std::future::pending().await,
         };
         let now = Moment::now();
-        self.again = now + RETRY;
-        if self.said.news("failsafe", &failure, now) {
+        self.again = now + RETRY_DELAY;
+        if self.log_limit.allows("failsafe", &failure, now) {
             tracing::warn!("the record of members for failsafe mode was not written: {failure}");
         }
         self.failed = Some(failure);
@@ -257,8 +264,12 @@ impl Node {
     /// Updates the record if this node is a writable leader. A standby that holds the lease may
     /// release it soon, and members missing from its record could then not become leader.
     pub(crate) fn write_record(&mut self, lease: &LeaseState) {
-        let serves = self.lease.flags.armed()
-            && self.postgres.instance.look().is_some_and(|(_, look)| !look.in_recovery);
+        let serves = self.lease.flags.is_armed()
+            && self
+                .postgres
+                .instance
+                .last_status()
+                .is_some_and(|(_, server_status)| !server_status.in_recovery);
         let Some(held) = lease.leading().filter(|_| serves) else { return };
         let seen = self.store.watched.borrow().clone();
         let now = Moment::now();
@@ -304,11 +315,11 @@ impl Node {
 }
 
 /// The longest time for an answer. The member first writes its promise to disk.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one question.
 struct FailsafeResult {
-    said: FailsafeReply,
+    log_limit: FailsafeReply,
     /// The member runs Patroni, which does not save its promise.
     forgetful: bool,
     /// WAL position of the member.
@@ -373,11 +384,11 @@ impl FailsafeCalls {
         self.asked_at.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
         self.revision = held.revision;
-        let question = with(about, terms(epoch, held.revision, sent, span, votes));
+        let question = with(about, lease_fields(epoch, held.revision, sent, span, votes));
         let wanted = promise_text(epoch, sent.0, span);
-        let (client, name, patience) = (self.client.clone(), name.clone(), PATIENCE.min(span / 5));
+        let (client, name, time_limit) = (self.client.clone(), name.clone(), TIMEOUT.min(span / 5));
         self.open.spawn(async move {
-            let heard = heard(client.ask("POST", &url, Some(&question), patience).await, &wanted);
+            let heard = parse_answer(client.ask("POST", &url, Some(&question), time_limit).await, &wanted);
             (name, Some(MemberPromise { forgetful: heard.forgetful, ..asked }), heard)
         });
     }
@@ -404,7 +415,7 @@ impl FailsafeCalls {
                 Err(refusal) => FailsafeReply::Refused(refusal.to_string()),
             };
             let asked = MemberPromise { epoch, sent, span, forgetful: false };
-            (me, Some(asked), FailsafeResult { said, forgetful: false, at: None })
+            (me, Some(asked), FailsafeResult { log_limit: said, forgetful: false, at: None })
         });
     }
 
@@ -416,12 +427,18 @@ impl FailsafeCalls {
     }
 
     /// Releases a promise. The answer does not matter.
-    pub fn let_go(&mut self, name: &NodeName, url: String, epoch: Epoch, about: &Map<String, Value>) {
+    pub fn release_promise(
+        &mut self,
+        name: &NodeName,
+        url: String,
+        epoch: Epoch,
+        about: &Map<String, Value>,
+    ) {
         self.known.remove(name);
-        let word = with(about, terms(epoch, self.revision, Moment::now(), Duration::ZERO, false));
+        let word = with(about, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
-            let _ = client.ask("POST", &url, Some(&word), PATIENCE).await;
+            let _ = client.ask("POST", &url, Some(&word), TIMEOUT).await;
             (name, None, FailsafeResult::nothing())
         });
     }
@@ -431,11 +448,11 @@ impl FailsafeCalls {
         match self.open.join_next().await {
             Some(Ok((name, Some(asked), heard))) => {
                 if let Some(leave) = self.known.get_mut(&name) {
-                    if heard.said == FailsafeReply::Promised {
+                    if heard.log_limit == FailsafeReply::Promised {
                         leave.given = Some(asked);
                     }
                     leave.at = heard.at.or(leave.at);
-                    (leave.said, leave.open) = (heard.said, false);
+                    (leave.said, leave.open) = (heard.log_limit, false);
                 }
             }
             Some(Ok(_)) => {}
@@ -463,25 +480,26 @@ pub fn promise_text(epoch: Epoch, nonce: u64, span: Duration) -> String {
 
 impl FailsafeResult {
     fn nothing() -> Self {
-        Self { said: FailsafeReply::Nothing, forgetful: false, at: None }
+        Self { log_limit: FailsafeReply::Nothing, forgetful: false, at: None }
     }
 }
 
-fn heard(answer: Result<RestResponse, CallError>, wanted: &str) -> FailsafeResult {
+fn parse_answer(answer: Result<RestResponse, CallError>, wanted: &str) -> FailsafeResult {
     let Ok(answer) = answer else { return FailsafeResult::nothing() };
     let text = answer.text();
     let header = |name: &str| answer.headers.get(name).and_then(|value| value.to_str().ok());
     let at = header("lsn").and_then(|at| at.parse().ok()).map(Lsn);
-    let refused = |why: String| FailsafeResult { said: FailsafeReply::Refused(why), forgetful: false, at };
+    let refused =
+        |why: String| FailsafeResult { log_limit: FailsafeReply::Refused(why), forgetful: false, at };
     if answer.code != 200 || text != "Accepted" {
         let said: String = text.chars().take(200).collect();
         return refused(format!("it answers {} {said}", answer.code).trim_end().to_owned());
     }
     match answer.headers.contains_key(PROMISE) {
         true if header(PROMISE) == Some(wanted) => {
-            FailsafeResult { said: FailsafeReply::Promised, forgetful: false, at }
+            FailsafeResult { log_limit: FailsafeReply::Promised, forgetful: false, at }
         }
         true => refused("it promises something else".to_owned()),
-        false => FailsafeResult { said: FailsafeReply::Promised, forgetful: true, at },
+        false => FailsafeResult { log_limit: FailsafeReply::Promised, forgetful: true, at },
     }
 }

@@ -15,15 +15,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::failsafe::promise_text;
-use crate::postgres::{Paths, files, off_loop};
+use crate::postgres::{Paths, files, run_blocking};
 
 /// The longest possible promise. It is longer than any useful `ttl`.
-pub const LONGEST: Duration = Duration::from_secs(600);
+pub const MAX_PROMISE: Duration = Duration::from_secs(600);
 /// A vote is valid for this many times `ttl`. The last leader may still hold a lease when it is
 /// replaced, and must not get a promise before that lease ends.
 pub const VOTE_TTLS: u32 = 4;
 /// If the file cannot be read, assume a promise of at least this time.
-const UNREADABLE: Duration = Duration::from_secs(30);
+const ASSUMED_PROMISE: Duration = Duration::from_secs(30);
 
 /// The current promise and vote, in memory and on disk.
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl PromiseRequest {
             return Err("matriarch must have the numbers epoch, nonce and millis");
         };
         let span = Duration::from_millis(millis);
-        if span > LONGEST {
+        if span > MAX_PROMISE {
             return Err("millis is longer than anything that is promised");
         }
         let votes = ours.get("vote").and_then(Value::as_bool).unwrap_or_default();
@@ -205,7 +205,7 @@ impl Promises {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let state = PromiseState::default();
                 // The next start then knows that this node has forgotten nothing.
-                let text = serde_json::to_vec(&written(&state, &boot)).unwrap_or_default();
+                let text = serde_json::to_vec(&to_file_format(&state, &boot)).unwrap_or_default();
                 if let Err(error) = files::write(&file, &text, 0o600) {
                     tracing::warn!("{} cannot be written: {error}", file.display());
                 }
@@ -223,12 +223,12 @@ impl Promises {
         Self { file, boot, kept: Mutex::new(state), slots, writing: tokio::sync::Mutex::new(()) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, PromiseState> {
+    fn state(&self) -> MutexGuard<'_, PromiseState> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the slot positions that the leader has sent.
-    pub fn told(&self, body: &Value) {
+    pub fn store_slots(&self, body: &Value) {
         let told = body.get("slots").and_then(Value::as_object);
         let Some(told) = told else { return };
         let slots = told.iter().filter_map(|(name, at)| Some((name.clone(), Lsn(at.as_u64()?))));
@@ -241,8 +241,8 @@ impl Promises {
     }
 
     /// Returns the current promise, if it has not expired.
-    pub fn binding(&self) -> Option<OwnPromise> {
-        let kept = self.kept().promise.clone().filter(|kept| Moment::now() < kept.until)?;
+    pub fn valid_promise(&self) -> Option<OwnPromise> {
+        let kept = self.state().promise.clone().filter(|kept| Moment::now() < kept.until)?;
         Some(OwnPromise { leader: kept.leader, until: kept.until })
     }
 
@@ -256,7 +256,7 @@ impl Promises {
         leads: impl Fn() -> bool,
     ) -> Result<Option<String>, PromiseRefusal> {
         let said = {
-            let mut kept = self.kept();
+            let mut kept = self.state();
             // Check under the lock: a cycle then sees the lease or the promise (see
             // `Failsafe::facts`).
             if leads() {
@@ -267,11 +267,11 @@ impl Promises {
                 return Err(PromiseRefusal::Forgot);
             }
             if wish.votes {
-                let (vote, said) = vote(&kept, wish, view, ttl, now)?;
+                let (vote, said) = answer_candidate(&kept, wish, view, ttl, now)?;
                 kept.vote = Some(vote);
                 said
             } else {
-                let (next, said) = judge(&kept, wish, view, ttl, now)?;
+                let (next, said) = answer_leader(&kept, wish, view, ttl, now)?;
                 kept.promise = next;
                 said
             }
@@ -285,14 +285,14 @@ impl Promises {
     /// Writes the current promise and vote to disk.
     async fn write(&self) -> io::Result<()> {
         let _turn = self.writing.lock().await;
-        let (file, newest) = (self.file.clone(), self.kept().clone());
-        let text = serde_json::to_vec(&written(&newest, &self.boot)).map_err(io::Error::other)?;
-        off_loop(move || files::write(&file, &text, 0o600)).await
+        let (file, newest) = (self.file.clone(), self.state().clone());
+        let text = serde_json::to_vec(&to_file_format(&newest, &self.boot)).map_err(io::Error::other)?;
+        run_blocking(move || files::write(&file, &text, 0o600)).await
     }
 }
 
 /// Converts the promise and the vote to the format of the file.
-fn written(state: &PromiseState, boot: &str) -> PromiseFile {
+fn to_file_format(state: &PromiseState, boot: &str) -> PromiseFile {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let mut written = PromiseFile { boot_id: boot.to_owned(), ..PromiseFile::default() };
     if let Some(kept) = &state.promise {
@@ -309,7 +309,7 @@ fn written(state: &PromiseState, boot: &str) -> PromiseFile {
 }
 
 fn unreadable(me: &NodeName, ttl: Duration) -> PromiseState {
-    let span = ttl.max(UNREADABLE);
+    let span = ttl.max(ASSUMED_PROMISE);
     let until = Moment::now() + span;
     // The leader is unknown, so only time can end this promise.
     let leader = NodeName::new("unknown-leader").unwrap_or_else(|_| me.clone());
@@ -321,7 +321,7 @@ fn unreadable(me: &NodeName, ttl: Duration) -> PromiseState {
 fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
     let written: PromiseFile = serde_json::from_slice(text).ok()?;
     let end = |span_ms: u64, until_ns: u64| {
-        let span = Duration::from_millis(span_ms).min(LONGEST);
+        let span = Duration::from_millis(span_ms).min(MAX_PROMISE);
         match written.boot_id == boot && !boot.is_empty() {
             true => (span, Moment(until_ns)),
             // After a reboot the clock starts again, and the downtime is unknown.
@@ -344,7 +344,7 @@ fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
 
 /// Decides about the question of a candidate. Returns the vote and the text for the candidate. This
 /// node may vote for several candidates, because the store gives the lease to one of them.
-fn vote(
+fn answer_candidate(
     state: &PromiseState,
     wish: &PromiseRequest,
     view: &ClusterView,
@@ -372,7 +372,7 @@ fn vote(
 }
 
 /// Decides about the question of a leader. Returns the new promise and the text for the leader.
-fn judge(
+fn answer_leader(
     state: &PromiseState,
     wish: &PromiseRequest,
     view: &ClusterView,
@@ -467,28 +467,28 @@ mod tests {
     async fn a_promise_is_kept_over_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
-        assert_eq!(promises.binding(), None);
+        assert_eq!(promises.valid_promise(), None);
         let before = Moment::now();
         let said = promises.give(&wish("n1", 7, 5, 10_000), &view(), TTL, || false).await;
         assert_eq!(said, Ok(Some("7 5 10000".to_owned())));
-        let given = promises.binding().unwrap();
+        let given = promises.valid_promise().unwrap();
         assert!(given.leader == name("n1") && given.until >= before + TTL, "{given:?}");
-        assert_eq!(open(dir.path()).binding(), Some(given.clone()), "the same, by the same clock");
+        assert_eq!(open(dir.path()).valid_promise(), Some(given.clone()), "the same, by the same clock");
         // After a reboot the clock starts again.
         let file = dir.path().join("pg.promise");
         let text = std::fs::read_to_string(&file).unwrap();
         let mut written: Value = serde_json::from_str(&text).unwrap();
         (written["boot_id"], written["until_ns"]) = ("another".into(), 1.into());
         std::fs::write(&file, written.to_string()).unwrap();
-        assert!(open(dir.path()).binding().unwrap().until >= Moment::now() + TTL / 2, "it counts anew");
+        assert!(open(dir.path()).valid_promise().unwrap().until >= Moment::now() + TTL / 2, "it counts anew");
         // If the file is damaged, a promise is assumed.
         std::fs::write(&file, "{").unwrap();
-        assert!(open(dir.path()).binding().is_some());
+        assert!(open(dir.path()).valid_promise().is_some());
         // A released promise stays released after a restart.
         std::fs::write(&file, text).unwrap();
         let promises = open(dir.path());
         assert_eq!(promises.give(&wish("n1", 7, 6, 0), &view(), TTL, || false).await, Ok(None));
-        assert_eq!((promises.binding(), open(dir.path()).binding()), (None, None));
+        assert_eq!((promises.valid_promise(), open(dir.path()).valid_promise()), (None, None));
     }
 
     /// F171: repeated questions and questions of an earlier epoch do not extend a promise.
@@ -498,7 +498,7 @@ mod tests {
         let promises = open(dir.path());
         let ask = async |wish: PromiseRequest| promises.give(&wish, &view(), TTL, || false).await;
         assert!(ask(wish("n1", 7, 5, 1000)).await.is_ok());
-        let given = promises.binding();
+        let given = promises.valid_promise();
         assert_eq!(ask(wish("n1", 7, 5, 10_000)).await, Err(PromiseRefusal::Replayed));
         assert_eq!(ask(wish("n1", 7, 4, 10_000)).await, Err(PromiseRefusal::Replayed));
         assert_eq!(ask(wish("n1", 6, 9, 10_000)).await, Err(PromiseRefusal::Old));
@@ -512,9 +512,9 @@ mod tests {
         // A request in Patroni's format in the name of a leader that runs matriarch.
         let plain = PromiseRequest::read(&json!({"name": "n1"})).unwrap();
         assert_eq!(ask(plain).await, Ok(None));
-        assert_eq!(promises.binding(), given, "nothing has changed it");
+        assert_eq!(promises.valid_promise(), given, "nothing has changed it");
         assert!(ask(wish("n1", 7, 6, 1000)).await.is_ok());
-        assert!(promises.binding().unwrap().until > given.unwrap().until);
+        assert!(promises.valid_promise().unwrap().until > given.unwrap().until);
     }
 
     /// After a reboot the clock starts again, but the leader has written its key again, so the revision
@@ -588,7 +588,7 @@ mod tests {
         let asked =
             promises.give(&PromiseRequest::read(&json!({"name": "n1"})).unwrap(), &view, TTL, || false).await;
         assert_eq!(asked, Ok(None));
-        assert!(promises.binding().unwrap().until >= now + TTL);
+        assert!(promises.valid_promise().unwrap().until >= now + TTL);
     }
 
     #[tokio::test]
@@ -599,7 +599,7 @@ mod tests {
             promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || true).await,
             Err(PromiseRefusal::Leads)
         );
-        assert_eq!(promises.binding(), None);
+        assert_eq!(promises.valid_promise(), None);
     }
 
     #[tokio::test]
@@ -610,7 +610,7 @@ mod tests {
             promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await,
             Err(PromiseRefusal::Disk)
         );
-        assert!(promises.binding().is_some(), "it is kept all the same");
+        assert!(promises.valid_promise().is_some(), "it is kept all the same");
     }
 
     #[test]

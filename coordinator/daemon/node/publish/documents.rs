@@ -19,7 +19,7 @@ use crate::postgres::status_query::{ServerStatus, SlotRow};
 /// The leader's `status`: its position, its slots, and the member slots to keep. Unusable slots are
 /// left out, so that standbys keep their copies.
 pub fn leader_status(
-    look: &ServerStatus,
+    server_status: &ServerStatus,
     view: &ClusterView,
     me: &NodeName,
     memory: &Memory,
@@ -27,7 +27,7 @@ pub fn leader_status(
     cluster: &config::ClusterConfig,
 ) -> StatusRecord {
     let (keep, members_seen) = (cluster.slots.member_ttl, &memory.slots.members_last_seen);
-    let usable = look.slots.iter().filter(|slot| !slot.temporary && is_usable(slot, cluster));
+    let usable = server_status.slots.iter().filter(|slot| !slot.temporary && is_usable(slot, cluster));
     let slots: BTreeMap<String, Lsn> = usable
         .clone()
         .filter_map(|slot| Some((slot.name.clone(), Lsn(slot.confirmed.or(slot.restart)?))))
@@ -35,13 +35,13 @@ pub fn leader_status(
     let failover_slots = usable.filter(|slot| slot.failover).map(|slot| slot.name.clone()).collect();
     let is_logical =
         |name: &str| matches!(cluster.slots.permanent.get(name), Some(PermanentSlot::Logical { .. }));
-    let lost = look.slots.iter().filter(|slot| is_logical(&slot.name) && !is_usable(slot, cluster));
+    let lost = server_status.slots.iter().filter(|slot| is_logical(&slot.name) && !is_usable(slot, cluster));
     let lost_slots = lost.map(|slot| slot.name.clone()).collect();
-    let optime = Some(look.position());
+    let optime = Some(server_status.position());
     let mut status =
         StatusRecord { optime, slots, retain_slots: BTreeSet::new(), failover_slots, lost_slots };
     if cluster.standby_cluster.is_none() {
-        let here = |name: &str| look.slots.iter().any(|slot| slot.name == name);
+        let here = |name: &str| server_status.slots.iter().any(|slot| slot.name == name);
         inherit_logical_slots(&mut status, cluster, memory, &view.status, here);
     } else {
         // Their consumers read from the other cluster. After a promotion, a new slot would skip changes.
@@ -53,7 +53,7 @@ pub fn leader_status(
         status.lost_slots.extend(names.cloned().collect::<Vec<_>>());
     }
     let mine = slot_name(me.as_str()).into_owned();
-    status.slots.insert(mine.clone(), look.position());
+    status.slots.insert(mine.clone(), server_status.position());
     if keep.is_zero() {
         // Member slots are dropped with the members, so publish only permanent slots.
         status.slots.retain(|name, _| cluster.slots.permanent.contains_key(name));
@@ -90,11 +90,14 @@ fn is_usable(slot: &SlotRow, cluster: &config::ClusterConfig) -> bool {
 
 /// Logical slots whose consumers could continue if this server became leader. `None` if Postgres 17
 /// should synchronise slots on this standby but is not configured for it.
-pub fn logical_slots(look: &ServerStatus) -> Option<Vec<String>> {
-    if look.in_recovery && VersionFeature::SyncsSlots.of(look.version) && !look.standby.syncs_slots {
+pub fn logical_slots(server_status: &ServerStatus) -> Option<Vec<String>> {
+    if server_status.in_recovery
+        && VersionFeature::SyncsSlots.of(server_status.version)
+        && !server_status.standby.syncs_slots
+    {
         return None;
     }
-    let usable = look.slots.iter().filter(|slot| slot.kind == "logical" && !slot.temporary);
+    let usable = server_status.slots.iter().filter(|slot| slot.kind == "logical" && !slot.temporary);
     let usable = usable.filter(|slot| slot.wal_status.as_deref() != Some("lost"));
     Some(usable.map(|slot| slot.name.clone()).collect())
 }
@@ -114,7 +117,7 @@ pub struct PositionFilter {
     /// The last write is younger than `loop_wait`: do not write positions.
     pub soon: bool,
     /// Ignore moves of fewer bytes.
-    pub trifle: u64,
+    pub negligible_lag: u64,
     /// `maximum_lag_on_failover`, in bytes.
     pub maximum_lag: u64,
     /// The known position of the leader.
@@ -124,11 +127,11 @@ pub struct PositionFilter {
 impl PositionFilter {
     /// The smallest move to write is a thousandth of `maximum_lag_on_failover`.
     pub fn new(soon: bool, maximum_lag: u64, leader: Option<Lsn>) -> Self {
-        Self { soon, trifle: maximum_lag / 1024, maximum_lag, leader }
+        Self { soon, negligible_lag: maximum_lag / 1024, maximum_lag, leader }
     }
 
     /// Returns true if the member record must be written again.
-    pub fn member(self, before: &Member, now: &Member) -> bool {
+    pub fn must_write_member(self, before: &Member, now: &Member) -> bool {
         let positions =
             |record: &Member| [record.wal.xlog_location, record.wal.receive_lsn, record.wal.replay_lsn];
         if before == now {
@@ -158,11 +161,11 @@ impl PositionFilter {
     }
 
     /// Returns true if the status must be written again.
-    pub fn status(self, before: &StatusRecord, now: &StatusRecord) -> bool {
+    pub fn must_write_status(self, before: &StatusRecord, now: &StatusRecord) -> bool {
         if before.retain_slots != now.retain_slots
             || before.failover_slots != now.failover_slots
             || before.lost_slots != now.lost_slots
-            || !lasting(before).eq(lasting(now))
+            || !permanent_slots(before).eq(permanent_slots(now))
         {
             return true;
         }
@@ -184,19 +187,19 @@ impl PositionFilter {
 
     fn small(self, before: Option<Lsn>, now: Option<Lsn>) -> bool {
         match (before, now) {
-            (Some(before), Some(now)) => before.0.abs_diff(now.0) < self.trifle || before == now,
+            (Some(before), Some(now)) => before.0.abs_diff(now.0) < self.negligible_lag || before == now,
             (before, now) => before == now,
         }
     }
 }
 
 /// All slots except those of subscriptions that copy tables. These exist only for a short time.
-fn lasting(status: &StatusRecord) -> impl Iterator<Item = &String> {
+fn permanent_slots(status: &StatusRecord) -> impl Iterator<Item = &String> {
     status.slots.keys().filter(|name| !(name.starts_with("pg_") && name.contains("_sync_")))
 }
 
 /// How this member acknowledges commits, according to the record in the store.
-pub fn acknowledges(view: &ClusterView, me: &NodeName) -> SynchronousMode {
+pub fn sync_state(view: &ClusterView, me: &NodeName) -> SynchronousMode {
     let record = view.sync.as_ref().map(|sync| &sync.value).filter(|record| record.leader.is_some());
     let listed = record
         .is_some_and(|record| record.standbys.iter().any(|name| name.eq_ignore_ascii_case(me.as_str())));
@@ -204,31 +207,40 @@ pub fn acknowledges(view: &ClusterView, me: &NodeName) -> SynchronousMode {
 }
 
 /// Converts an observation of Postgres into the status of the server.
-pub fn server(look: &ServerStatus) -> ServerInfo {
-    let replication_state = match &look.standby.receiver {
-        Some(receiver) if look.in_recovery && receiver.status == "streaming" => Some("streaming".to_owned()),
-        _ if look.in_recovery && look.standby.restores => Some("in archive recovery".to_owned()),
+pub fn postgres_status(server_status: &ServerStatus) -> ServerInfo {
+    let replication_state = match &server_status.standby.receiver {
+        Some(receiver) if server_status.in_recovery && receiver.status == "streaming" => {
+            Some("streaming".to_owned())
+        }
+        _ if server_status.in_recovery && server_status.standby.restores => {
+            Some("in archive recovery".to_owned())
+        }
         _ => None,
     };
-    let position = if look.in_recovery {
+    let position = if server_status.in_recovery {
         WalPosition::Standby {
-            received: Some(look.standby.received).filter(|at| at.0 > 0),
-            replayed: Some(look.standby.replayed).filter(|at| at.0 > 0),
-            replayed_at: look.standby.replayed_at.and_then(|at| Some((spaced(at)?, at))),
-            paused: look.standby.replay_paused,
-            upstream: look.standby.receiver.as_ref().and_then(|receiver| receiver.latest_end).map(Lsn),
+            received: Some(server_status.standby.received).filter(|at| at.0 > 0),
+            replayed: Some(server_status.standby.replayed).filter(|at| at.0 > 0),
+            replayed_at: server_status.standby.replayed_at.and_then(|at| Some((format_time(at)?, at))),
+            paused: server_status.standby.replay_paused,
+            upstream: server_status
+                .standby
+                .receiver
+                .as_ref()
+                .and_then(|receiver| receiver.latest_end)
+                .map(Lsn),
         }
     } else {
-        WalPosition::Primary(look.write)
+        WalPosition::Primary(server_status.write)
     };
     ServerInfo {
-        started: spaced(look.postmaster_start).unwrap_or_default(),
-        started_epoch: look.postmaster_start,
-        version: look.version,
-        timeline: Some(look.timeline).filter(|timeline| timeline.0 > 0),
+        started: format_time(server_status.postmaster_start).unwrap_or_default(),
+        started_epoch: server_status.postmaster_start,
+        version: server_status.version,
+        timeline: Some(server_status.timeline).filter(|timeline| timeline.0 > 0),
         position,
         replication_state,
-        senders: look
+        senders: server_status
             .senders
             .iter()
             .map(|sender| ReplicationRow {
@@ -245,10 +257,10 @@ pub fn server(look: &ServerStatus) -> ServerInfo {
 
 /// Formats a time, rounded to the microsecond as in Postgres. Cutting off could give one
 /// microsecond less.
-pub(crate) fn spaced(epoch: f64) -> Option<String> {
+pub(crate) fn format_time(epoch: f64) -> Option<String> {
     let micros = std::time::Duration::try_from_secs_f64(epoch).ok()? + std::time::Duration::from_nanos(500);
     let time = jiff::Timestamp::from_microsecond(i64::try_from(micros.as_micros()).ok()?).ok()?;
-    Some(wall_clock::spaced(time))
+    Some(wall_clock::patroni_format(time))
 }
 
 impl Node {
@@ -258,7 +270,9 @@ impl Node {
         let at = self.postgres.instance.serves_others()?;
         // After a crash in strict mode the server may run with a file that lets no clients in.
         let started = std::fs::read_to_string(self.config.settings.paths.data_dir.join("postmaster.opts"));
-        if started.is_ok_and(|line| line.trim_end().split('"').any(crate::postgres::hba_lockout::is)) {
+        if started
+            .is_ok_and(|line| line.trim_end().split('"').any(crate::postgres::hba_lockout::is_lockout_file))
+        {
             return None;
         }
         let DataDirState::Present(control) = data else { return None };
@@ -266,7 +280,7 @@ impl Node {
             started: String::new(),
             started_epoch: 0.0,
             version: self.config.settings.version,
-            timeline: Some(control.reached()),
+            timeline: Some(control.wal_end_timeline()),
             position: WalPosition::Primary(control.checkpoint),
             replication_state: None,
             senders: Vec::new(),
@@ -275,11 +289,11 @@ impl Node {
     }
 
     /// Returns the role from the last observation of the server.
-    pub(crate) fn role(&self, look: Option<&ServerStatus>, data: &DataDirState) -> PostgresRole {
+    pub(crate) fn role(&self, server_status: Option<&ServerStatus>, data: &DataDirState) -> PostgresRole {
         let promoting = matches!(self.jobs.running().map(|job| job.task), Some(Task::Promote { .. }));
-        match look {
-            Some(look) if !look.in_recovery && promoting => PostgresRole::Promoted,
-            Some(look) if !look.in_recovery => PostgresRole::Primary,
+        match server_status {
+            Some(server_status) if !server_status.in_recovery && promoting => PostgresRole::Promoted,
+            Some(server_status) if !server_status.in_recovery => PostgresRole::Primary,
             Some(_) if self.leads_standby() => PostgresRole::StandbyLeader,
             Some(_) => PostgresRole::Replica,
             None if *data == DataDirState::Empty => PostgresRole::Uninitialized,
@@ -308,13 +322,13 @@ impl Node {
     /// and `nosync`, which Patroni members understand too.
     pub(crate) fn tags(&self) -> config::Tags {
         let mut tags = self.config.settings.node.tags.clone();
-        if !self.myself().withheld.is_empty() || self.postgres.minimum_position.is_some() {
+        if !self.myself().leader_obstacles.is_empty() || self.postgres.minimum_position.is_some() {
             tags.published.insert("nofailover".into(), Value::Bool(true));
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
         // With quorum commit, a new leader must have all WAL of each voter.
         let by_quorum = self.config.settings.cluster.synchronous.mode == config::SynchronousMode::Quorum;
-        if by_quorum && self.postgres.instance.tells_too_little() {
+        if by_quorum && self.postgres.instance.may_have_more_wal() {
             tags.published.insert("nosync".into(), Value::Bool(true));
         }
         if self.decisions.memory.sync.leaving.is_some() {
@@ -335,19 +349,19 @@ mod tests {
             ..Member::default()
         };
         let worth = PositionFilter::new(false, 1 << 20, Some(Lsn(5000)));
-        assert!(!worth.member(&at(5000), &at(5000)));
-        assert!(!worth.member(&at(5000), &at(5096)), "a record of running transactions");
-        assert!(worth.member(&at(5000), &at(6024)));
-        assert!(worth.member(&at(4990), &at(5000)), "it shows a lag that is over");
-        assert!(worth.member(&at(6024), &at(5000)), "back, after a rewind");
-        assert!(worth.member(&at(5000), &Member { state: "stopped".into(), ..at(5000) }));
-        assert!(!PositionFilter { soon: true, ..worth }.member(&at(5000), &at(9000)));
+        assert!(!worth.must_write_member(&at(5000), &at(5000)));
+        assert!(!worth.must_write_member(&at(5000), &at(5096)), "a record of running transactions");
+        assert!(worth.must_write_member(&at(5000), &at(6024)));
+        assert!(worth.must_write_member(&at(4990), &at(5000)), "it shows a lag that is over");
+        assert!(worth.must_write_member(&at(6024), &at(5000)), "back, after a rewind");
+        assert!(worth.must_write_member(&at(5000), &Member { state: "stopped".into(), ..at(5000) }));
+        assert!(!PositionFilter { soon: true, ..worth }.must_write_member(&at(5000), &at(9000)));
         let switched = PositionFilter::new(true, 1 << 20, Some(Lsn(16 << 20)));
-        assert!(switched.member(&at(5000), &at(16 << 20)), "it would look too far behind to lead");
-        assert!(!switched.member(&at(5000), &at(9000)), "it is too far behind");
+        assert!(switched.must_write_member(&at(5000), &at(16 << 20)), "it would look too far behind to lead");
+        assert!(!switched.must_write_member(&at(5000), &at(9000)), "it is too far behind");
         let strict = PositionFilter::new(false, 0, None);
-        assert!(strict.member(&at(5000), &at(5001)), "no lag is allowed at all");
-        assert!(!strict.member(&at(5000), &at(5000)));
+        assert!(strict.must_write_member(&at(5000), &at(5001)), "no lag is allowed at all");
+        assert!(!strict.must_write_member(&at(5000), &at(5000)));
     }
 
     #[test]
@@ -359,22 +373,27 @@ mod tests {
             ..StatusRecord::default()
         };
         let worth = PositionFilter::new(false, 1 << 20, None);
-        assert!(!worth.status(&at(5000, "n1"), &at(5096, "n1")));
-        assert!(worth.status(&at(5000, "n1"), &at(6024, "n1")));
+        assert!(!worth.must_write_status(&at(5000, "n1"), &at(5096, "n1")));
+        assert!(worth.must_write_status(&at(5000, "n1"), &at(6024, "n1")));
         let permanent = |lsn| StatusRecord { retain_slots: BTreeSet::new(), optime: None, ..at(lsn, "cdc") };
-        assert!(worth.status(&permanent(5000), &permanent(5001)), "a standby's copy would stay behind");
-        assert!(worth.status(&at(5000, "n1"), &at(5000, "n2")));
+        assert!(
+            worth.must_write_status(&permanent(5000), &permanent(5001)),
+            "a standby's copy would stay behind"
+        );
+        assert!(worth.must_write_status(&at(5000, "n1"), &at(5000, "n2")));
         let soon = PositionFilter { soon: true, ..worth };
-        assert!(!soon.status(&at(5000, "n1"), &at(9000, "n1")));
-        assert!(soon.status(&at(5000, "n1"), &at(5000, "n2")), "a slot that is there now");
-        assert!(!soon.status(&at(5000, "pg_16394_sync_16385_71"), &at(5000, "pg_16394_sync_16388_71")));
+        assert!(!soon.must_write_status(&at(5000, "n1"), &at(9000, "n1")));
+        assert!(soon.must_write_status(&at(5000, "n1"), &at(5000, "n2")), "a slot that is there now");
+        assert!(
+            !soon.must_write_status(&at(5000, "pg_16394_sync_16385_71"), &at(5000, "pg_16394_sync_16388_71"))
+        );
     }
 
     #[test]
     fn times_come_out_to_the_microsecond() {
         for micros in [286_119, 286_118, 1, 999_999] {
             let epoch: f64 = format!("1795173741.{micros:06}").parse().unwrap();
-            assert_eq!(spaced(epoch).unwrap(), format!("2026-11-20 11:22:21.{micros:06}+00:00"));
+            assert_eq!(format_time(epoch).unwrap(), format!("2026-11-20 11:22:21.{micros:06}+00:00"));
         }
     }
 }

@@ -7,7 +7,7 @@ use coordinator::Decision;
 use dcs::{Member, Moment, StatusRecord, StoreError};
 use tokio::task::JoinSet;
 
-use crate::lease::chain;
+use crate::lease::error_chain;
 use crate::log;
 use crate::log::RateLimit;
 use crate::log::retries::Retries;
@@ -25,7 +25,7 @@ pub struct LastWrites {
     pub(crate) status_open: bool,
     /// A failed write is not tried again before this moment.
     pub(crate) again: Moment,
-    said: RateLimit,
+    log_limit: RateLimit,
     retries: Retries,
     /// The store refused the last write because it is full.
     pub(crate) full: bool,
@@ -69,9 +69,9 @@ const FULL: &str = "the store is full: leases are still renewed, so the leader g
 /// Name of this work in the list of retries.
 const WRITE: &str = "write this node's records into the store";
 /// After this time without a write, the store is asked if it accepts writes.
-pub(crate) const ROOM: Duration = Duration::from_secs(60);
+pub(crate) const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before a failed write is tried again.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl LastWrites {
     /// Starts with nothing written.
@@ -80,14 +80,14 @@ impl LastWrites {
     }
 
     /// Notes that a member record is being sent.
-    pub(crate) fn sends(&mut self, record: &Member) {
+    pub(crate) fn note_sending(&mut self, record: &Member) {
         self.pause.visible &= record.pause && !self.pause.sent_unpaused;
         (self.member_open, self.pause.sent_unpaused) = (true, !record.pause);
     }
 
     /// Returns true if the last sent record has the same `pause` value. Its answer may have been
     /// lost.
-    pub(crate) fn agrees(&self, record: &Member) -> bool {
+    pub(crate) fn has_sent_pause(&self, record: &Member) -> bool {
         self.pause.sent_unpaused != record.pause
     }
 
@@ -100,8 +100,8 @@ impl LastWrites {
 
     /// Notes if this node may be a member. A refused node writes no record, because other members
     /// would keep a slot and WAL for it.
-    pub fn judge(&mut self, store_known: bool, decision: &Decision) {
-        self.admitted |= store_known && !decision.refuses();
+    pub fn note_admission(&mut self, store_known: bool, decision: &Decision) {
+        self.admitted |= store_known && !decision.cannot_join();
     }
 
     /// Returns when a write has ended. Pends while there is none.
@@ -140,32 +140,32 @@ impl LastWrites {
             self.retries.succeeded(WRITE);
             return true;
         };
-        self.again = now + RETRY;
-        if self.full && self.said.news("full", FULL, now) {
+        self.again = now + RETRY_DELAY;
+        if self.full && self.log_limit.allows("full", FULL, now) {
             tracing::error!(target: log::CRITICAL, "{FULL}");
         }
-        let error = chain(&error);
+        let error = error_chain(&error);
         let way_out = if self.full {
             "make room in the store, then etcdctl alarm disarm"
         } else {
             "correct the cause in the store"
         };
         self.retries.failed(WRITE, &error, way_out);
-        if self.said.news(what, &error, now) {
+        if self.log_limit.allows(what, &error, now) {
             tracing::warn!("{what}: {error}");
         }
         false
     }
 
-    /// Waits for the writes in progress, at most `patience`.
-    pub async fn settle(&mut self, patience: Duration) {
+    /// Waits for the writes in progress, at most `time_limit`.
+    pub async fn wait_for_writes(&mut self, time_limit: Duration) {
         let settled = async {
             while self.member_open || self.status_open {
                 self.written().await;
             }
         };
         // Do not wait longer.
-        let _ = tokio::time::timeout(patience, settled).await;
+        let _ = tokio::time::timeout(time_limit, settled).await;
     }
 }
 
@@ -192,17 +192,17 @@ mod tests {
         assert!(!published.pause_is_visible(None) && !published.pause_is_visible(Some(&record(false))));
         assert!(published.pause_is_visible(Some(&record(true))), "what an earlier life wrote");
         assert!(published.pause_is_visible(None), "the session has ended, and the record with it");
-        published.sends(&record(true));
+        published.note_sending(&record(true));
         assert!(published.pause_is_visible(None));
         published.write(record(true), Ok(())).await;
-        published.sends(&record(false));
+        published.note_sending(&record(false));
         assert!(!published.pause_is_visible(Some(&record(true))), "the watch is late");
         published.write(record(false), Err(StoreError::LeaseGone)).await;
-        assert!(!published.pause_is_visible(None) && !published.agrees(&record(true)));
-        published.sends(&record(true));
+        assert!(!published.pause_is_visible(None) && !published.has_sent_pause(&record(true)));
+        published.note_sending(&record(true));
         assert!(!published.pause_is_visible(None));
         assert!(published.pause_is_visible(Some(&record(true))), "a watch may be faster than the answer");
         published.write(record(true), Err(StoreError::LeaseGone)).await;
-        assert!(published.pause_is_visible(None) && published.agrees(&record(true)));
+        assert!(published.pause_is_visible(None) && published.has_sent_pause(&record(true)));
     }
 }

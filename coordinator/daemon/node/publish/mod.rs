@@ -23,8 +23,10 @@ use crate::events::Events;
 use crate::lease::LeaseState;
 use crate::log::retries::{Retries, epoch_of};
 use crate::node::Node;
-use crate::node::publish::documents::{PositionFilter, acknowledges, leader_status, logical_slots, server};
-use crate::node::publish::last_writes::{LastWrites, ROOM, WriteKind};
+use crate::node::publish::documents::{
+    PositionFilter, leader_status, logical_slots, postgres_status, sync_state,
+};
+use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
 use crate::pgbouncer::PgBouncers;
 
@@ -53,10 +55,10 @@ impl Publisher {
 
 impl Node {
     /// Publishes the result of this cycle.
-    pub(crate) async fn tell(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
+    pub(crate) async fn publish(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
         let lease = self.lease.state.borrow().clone();
-        let status = self.compose(&lease, obstacles);
-        self.go_on_with_smoke_test(status.postgres.writable);
+        let status = self.build_status(&lease, obstacles);
+        self.continue_smoke_test(status.postgres.writable);
         let paused = self.config.settings.cluster.pause && self.pause_is_published();
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
@@ -72,7 +74,7 @@ impl Node {
             self.write_status();
         }
         if self.requests.exit_code.is_some() {
-            self.publisher.writes.settle(EXIT_TIMEOUT).await;
+            self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
         }
     }
 
@@ -85,32 +87,32 @@ impl Node {
         });
     }
 
-    fn compose(
+    fn build_status(
         &mut self,
         lease: &LeaseState,
         obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
     ) -> NodeStatus {
         let now = Moment::now();
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
-        let look = self.postgres.instance.look().cloned();
+        let server_status = self.postgres.instance.last_status().cloned();
         let data = self.postgres.instance.data(&self.config.settings, None);
         let unseen = self.unseen_primary(&data);
-        let state = self.state(look.is_some() || unseen.is_some());
+        let state = self.state(server_status.is_some() || unseen.is_some());
         let role = match unseen {
             Some(_) => PostgresRole::Primary,
-            None => self.role(look.as_ref().map(|(_, look)| look), &data),
+            None => self.role(server_status.as_ref().map(|(_, server_status)| server_status), &data),
         };
         self.publisher.writes.role = Some(role);
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
         let is_new = matches!(state, PostgresState::Initializing | PostgresState::BootstrapStarting);
-        let acknowledges = acknowledges(&view, &self.config.settings.node.name);
+        let acknowledges = sync_state(&view, &self.config.settings.node.name);
         NodeStatus {
             scope: self.config.settings.node.scope.clone(),
             name: self.config.settings.node.name.clone(),
             postgres: PostgresStatus {
                 // "No answer" is also a fresh observation.
-                checked_at: look
+                checked_at: server_status
                     .as_ref()
                     .map(|(at, _)| *at)
                     .or(unseen.as_ref().map(|(at, _)| *at))
@@ -118,10 +120,15 @@ impl Node {
                 state,
                 role,
                 writable: !is_new
-                    && look.as_ref().map_or(unseen.is_some(), |(_, look)| !look.in_recovery && !look.closed),
-                server: look.as_ref().map(|(_, look)| server(look)).or(unseen.map(|(_, server)| server)),
-                system_id: match (&look, &data) {
-                    (Some((_, look)), _) => Some(look.system_id),
+                    && server_status.as_ref().map_or(unseen.is_some(), |(_, server_status)| {
+                        !server_status.in_recovery && !server_status.closed
+                    }),
+                server: server_status
+                    .as_ref()
+                    .map(|(_, server_status)| postgres_status(server_status))
+                    .or(unseen.map(|(_, server)| server)),
+                system_id: match (&server_status, &data) {
+                    (Some((_, server_status)), _) => Some(server_status.system_id),
                     (None, DataDirState::Present(control)) => Some(control.system_id),
                     _ => None,
                 },
@@ -155,22 +162,24 @@ impl Node {
                 quorum_standby: acknowledges == SynchronousMode::Quorum,
                 copying: self.jobs.progress().to_string(),
                 copy_failed: self.jobs.copy_failed.clone().unwrap_or_default(),
-                logical_slots: look.as_ref().and_then(|(_, look)| logical_slots(look)),
-                replicates_from_epoch: self.replicates_from_epoch(&view, look.as_ref()),
+                logical_slots: server_status
+                    .as_ref()
+                    .and_then(|(_, server_status)| logical_slots(server_status)),
+                replicates_from_epoch: self.replicates_from_epoch(&view, server_status.as_ref()),
             },
             last_cycle: now,
-            why: self.why(obstacles, &view),
+            why: self.last_decision(obstacles, &view),
             failover: FailoverStatus {
-                fencer: self.lease.flags.fence.guard(),
+                fencer: self.lease.flags.fencer.status(),
                 restored_backup: matches!(&data, DataDirState::Present(control) if control.recovery_signal),
                 low_settings: matches!(
                     obstacles.get(&self.config.settings.node.name),
                     Some(Some(Obstacle::LowSettings))
                 ),
-                withheld: withheld(obstacles, &self.config.settings.node.name),
+                withheld: leader_obstacles(obstacles, &self.config.settings.node.name),
                 failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
-                watchdog_failed: self.lease.flags.fence.unwatched().is_some()
-                    || self.lease.flags.fence.without_firewall().is_some(),
+                watchdog_failed: self.lease.flags.fencer.without_watchdog().is_some()
+                    || self.lease.flags.fencer.without_firewall().is_some(),
                 cut_off: self.members.leader_contact.cut_off,
                 silent_leader_epoch: self.silent_leader_epoch(&view),
             },
@@ -198,7 +207,11 @@ impl Node {
         }
     }
 
-    fn why(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>, view: &ClusterView) -> LastDecision {
+    fn last_decision(
+        &mut self,
+        obstacles: &BTreeMap<NodeName, Option<Obstacle>>,
+        view: &ClusterView,
+    ) -> LastDecision {
         let because = self.decisions.last.as_ref().map(|last| last.because.to_string()).unwrap_or_default();
         if because != self.publisher.writes.why.text {
             self.publisher.writes.why.text.clone_from(&because);
@@ -249,7 +262,7 @@ impl Node {
                 _ => {}
             }
         }
-        let failed = |is: fn(&Task) -> bool| self.decisions.memory.failed(is).is_some();
+        let failed = |is: fn(&Task) -> bool| self.decisions.memory.last_failure(is).is_some();
         match self.postgres.instance.process() {
             _ if answers => PostgresState::Running,
             // Patroni writes `running` here. We do not, because no member should copy or follow
@@ -257,7 +270,7 @@ impl Node {
             ProcessState::Postmaster if self.postgres.instance.has_answered() => PostgresState::Unknown,
             ProcessState::Postmaster => PostgresState::Starting,
             // In pause the server is not restarted, so it counts as stopped.
-            _ if self.postgres.instance.crashed().is_some() && !self.config.settings.cluster.pause => {
+            _ if self.postgres.instance.crashed_at().is_some() && !self.config.settings.cluster.pause => {
                 PostgresState::Crashed
             }
             _ if failed(|task| matches!(task, Task::Initdb)) && custom => {
@@ -283,15 +296,15 @@ impl Node {
         if !self.publisher.writes.admitted || !self.store.watched.borrow().reachable || open {
             return;
         }
-        let record = self.record(status, lease);
+        let record = self.member_record(status, lease);
         if let Some((before, lease, at)) = &self.publisher.writes.member {
-            let worth = self.worth(now.since(*at)).member(before, &record);
-            let there = self.still_there(before, now.since(*at));
-            if !worth && *lease == session.lease() && there && self.publisher.writes.agrees(&record) {
+            let worth = self.changes_to_write(now.since(*at)).must_write_member(before, &record);
+            let there = self.is_record_visible(before, now.since(*at));
+            if !worth && *lease == session.lease() && there && self.publisher.writes.has_sent_pause(&record) {
                 return;
             }
         }
-        self.publisher.writes.sends(&record);
+        self.publisher.writes.note_sending(&record);
         let (dcs, me) = (self.store.dcs.clone(), self.config.settings.node.name.clone());
         self.publisher.writes.writing.spawn(async move {
             let done = dcs.write_member(&me, &record, &session).await;
@@ -300,7 +313,7 @@ impl Node {
     }
 
     /// Returns which changes to write, if the last write was `age` ago.
-    fn worth(&self, age: Duration) -> PositionFilter {
+    fn changes_to_write(&self, age: Duration) -> PositionFilter {
         let cluster = &self.config.settings.cluster;
         let leader = self.store.watched.borrow().view.as_ref().and_then(|view| view.status.optime);
         PositionFilter::new(age < cluster.loop_wait, cluster.failover.maximum_lag, leader)
@@ -309,7 +322,7 @@ impl Node {
     /// Returns true if the view contains the record written `age` ago. It may have been deleted, or
     /// replaced by a restored backup. A late view looks the same, so this is checked once per
     /// `loop_wait`.
-    fn still_there(&self, written: &Member, age: Duration) -> bool {
+    fn is_record_visible(&self, written: &Member, age: Duration) -> bool {
         let seen = self.store.watched.borrow();
         let Some(view) = &seen.view else { return true };
         let told = view.members.get(&self.config.settings.node.name);
@@ -319,7 +332,7 @@ impl Node {
         })
     }
 
-    fn record(&self, status: &NodeStatus, lease: &LeaseState) -> Member {
+    fn member_record(&self, status: &NodeStatus, lease: &LeaseState) -> Member {
         let node = &self.config.settings.node;
         let postgresql = &node.postgresql;
         let database = &postgresql.database;
@@ -347,7 +360,7 @@ impl Node {
                     .postgres
                     .instance
                     .disk()
-                    .found()
+                    .last_result()
                     .and_then(|found| found.special_file.clone()),
             },
             ..Member::default()
@@ -374,8 +387,8 @@ impl Node {
     /// Writes the leader's position and slots. Replicas calculate their lag from it.
     fn write_status(&mut self) {
         let now = Moment::now();
-        let Some((_, look)) = self.postgres.instance.look() else { return };
-        if (look.in_recovery && !self.leads_standby())
+        let Some((_, server_status)) = self.postgres.instance.last_status() else { return };
+        if (server_status.in_recovery && !self.leads_standby())
             || !self.store.watched.borrow().reachable
             || self.publisher.writes.status_open
             || now < self.publisher.writes.again
@@ -384,7 +397,7 @@ impl Node {
         }
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let status = leader_status(
-            look,
+            server_status,
             &view,
             &self.config.settings.node.name,
             &self.decisions.memory,
@@ -392,9 +405,9 @@ impl Node {
             &self.config.settings.cluster,
         );
         if let Some((before, at)) = &self.publisher.writes.status
-            && !self.worth(now.since(*at)).status(before, &status)
+            && !self.changes_to_write(now.since(*at)).must_write_status(before, &status)
         {
-            return self.look_for_room(now);
+            return self.check_store_space(now);
         }
         if view.status == status {
             self.publisher.writes.status = Some((status, now));
@@ -410,18 +423,18 @@ impl Node {
 
     /// Asks the store if it accepts writes. Otherwise a full store is noticed only when a new
     /// leader must write.
-    fn look_for_room(&mut self, now: Moment) {
-        if now.since(self.publisher.writes.wrote) < ROOM {
+    fn check_store_space(&mut self, now: Moment) {
+        if now.since(self.publisher.writes.wrote) < SPACE_CHECK_INTERVAL {
             return;
         }
         (self.publisher.writes.wrote, self.publisher.writes.status_open) = (now, true);
         let dcs = self.store.dcs.clone();
-        self.publisher.writes.writing.spawn(async move { (WriteKind::Nothing, dcs.has_room().await) });
+        self.publisher.writes.writing.spawn(async move { (WriteKind::Nothing, dcs.has_space().await) });
     }
 }
 
 /// Why this node must not become leader. Other members read this before a switchover.
-fn withheld(obstacles: &BTreeMap<NodeName, Option<Obstacle>>, me: &NodeName) -> String {
+fn leader_obstacles(obstacles: &BTreeMap<NodeName, Option<Obstacle>>, me: &NodeName) -> String {
     match obstacles.get(me) {
         Some(Some(Obstacle::Withheld(why))) => why.clone(),
         _ => String::new(),

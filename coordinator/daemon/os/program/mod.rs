@@ -179,7 +179,7 @@ impl Program {
         let mut command = self.restricted();
         command.process_group(0);
         end_with_parent(&mut command);
-        let input = self.input.as_deref().map_or_else(|| Ok(Stdio::null()), given).map_err(start)?;
+        let input = self.input.as_deref().map_or_else(|| Ok(Stdio::null()), input_file).map_err(start)?;
         command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = tokio::process::Command::from(command).spawn().map_err(start)?;
         let pid = child.id().unwrap_or_default();
@@ -190,7 +190,7 @@ impl Program {
         let (mut out, mut err) = (BoundedBuffer::first(KEEP_OUTPUT), BoundedBuffer::last(KEEP_ERRORS));
         let pipes = (child.stdout.take(), child.stderr.take());
         let done = {
-            let talk = converse(pipes, &mut out, &mut err, heard);
+            let talk = read_output(pipes, &mut out, &mut err, heard);
             let work = async {
                 tokio::pin!(talk);
                 tokio::select! {
@@ -277,7 +277,7 @@ impl Program {
 }
 
 /// Puts the text into a file without a name. Unlike a pipe, it takes all of it at once.
-fn given(text: &[u8]) -> std::io::Result<Stdio> {
+fn input_file(text: &[u8]) -> std::io::Result<Stdio> {
     let mut file = File::from(rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC)?);
     file.write_all(text)?;
     file.rewind()?;
@@ -294,7 +294,7 @@ async fn finish(child: &mut Child, out: BoundedBuffer, err: BoundedBuffer) -> st
     })
 }
 
-async fn converse(
+async fn read_output(
     (stdout, stderr): (Option<ChildStdout>, Option<ChildStderr>),
     out: &mut BoundedBuffer,
     err: &mut BoundedBuffer,

@@ -29,7 +29,7 @@ fn the_files_have_patronis_scheme() {
     let conf = Conf {
         parameters: map(&[("wal_level", "replica"), ("archive_command", "cp '%p' \\x\n")]),
         hba: vec!["local all all peer".into(), "host all all all md5".into()],
-        recovery: Some(recovery(
+        recovery: Some(recovery_settings(
             Some((&info, Some("n2"))),
             &map(&[("restore_command", "false"), ("recovery_target", "immediate")]),
             150_000,
@@ -135,7 +135,7 @@ fn a_standby_keeps_the_primarys_larger_values() {
     let mut parameters = map(&[("max_connections", "50"), ("max_wal_senders", "10"), ("work_mem", "1MB")]);
     let limits =
         BTreeMap::from([("max_connections", 100), ("max_wal_senders", 10), ("max_worker_processes", 8)]);
-    let raised = raise(&mut parameters, &limits);
+    let raised = raise_to_primary(&mut parameters, &limits);
     assert_eq!(raised, BTreeMap::from([("max_connections".to_owned(), (50, 100))]));
     assert_eq!(
         parameters,

@@ -148,7 +148,7 @@ fn on_disk(node: &TestInstance, control: &ControlFile) {
     let missing = |what: &str, proof: u8, paths: &Paths| {
         let before = inodes(data);
         let refusal = judged(paths, stopped(paths), in_order(node, control));
-        assert_eq!((refusal.proof(), inodes(data) == before), (proof, true), "{what}: {refusal}");
+        assert_eq!((refusal.proof_number(), inodes(data) == before), (proof, true), "{what}: {refusal}");
         assert!(!node.paths.beside(".quarantine").exists(), "{what}: something was begun");
     };
     fs::write(data.join("photos"), "dear").unwrap();
@@ -203,7 +203,7 @@ fn without_any_one_proof_a_real_directory_stays_to_the_inode() {
             let before = inodes(&paths.data_dir);
             let refusal = judged(&paths, node.stopped(), request);
             assert_eq!(
-                (refusal.proof(), inodes(&paths.data_dir) == before),
+                (refusal.proof_number(), inodes(&paths.data_dir) == before),
                 (proof, true),
                 "{what}: {refusal}"
             );
@@ -218,7 +218,10 @@ fn without_any_one_proof_a_real_directory_stays_to_the_inode() {
         let (postmaster, _session) = node.start(StartRole::Standby).await;
         // The permit holds the lock until it is used.
         let used = data_dir::retire(granted);
-        assert!(matches!(&used, Err(DataDirError::Refused(refusal)) if refusal.proof() == 2), "{used:?}");
+        assert!(
+            matches!(&used, Err(DataDirError::Refused(refusal)) if refusal.proof_number() == 2),
+            "{used:?}"
+        );
         let refusal = judged(&paths, proof, asked);
         assert_eq!(refusal, RemovalRefusal::PidFileAlive);
         assert_eq!(data_dir::identity(&paths.data_dir).unwrap(), before);
@@ -250,7 +253,7 @@ fn bootstrap(node: &TestInstance, control: &ControlFile) {
         request.permission.our_marker = marked;
         let before = inodes(data);
         let refusal = judged(&node.paths, node.stopped(), request);
-        assert_eq!(refusal.proof(), if marked { 3 } else { 7 }, "{registered:?}: {refusal}");
+        assert_eq!(refusal.proof_number(), if marked { 3 } else { 7 }, "{registered:?}: {refusal}");
         assert_eq!(inodes(data), before, "{registered:?}");
     }
 }
@@ -268,7 +271,7 @@ fn a_clone_is_verified_and_shows_its_progress() {
             version: session.version(),
         };
         let (told, heard) = watch::channel(CloneProgress::default());
-        let room = data_dir::make_room(&node.paths).unwrap();
+        let room = data_dir::create_empty(&node.paths).unwrap();
         let complete = clone::clone(&node.paths, room.path(), &order, &told).await.unwrap();
         let seen = *heard.borrow();
         assert!(seen.done > 1 << 20 && seen.total >= seen.done, "{seen:?}");
@@ -278,7 +281,7 @@ fn a_clone_is_verified_and_shows_its_progress() {
         conf::restore_copies(&node.paths).unwrap();
         node.follow(Some(&primary));
         let (_standby, standby_session) = node.start(StartRole::Standby).await;
-        assert!(standby_session.look().await.unwrap().in_recovery);
+        assert!(standby_session.status().await.unwrap().in_recovery);
 
         // B57, B54: a running server prevents that its directory is moved or replaced.
         let stopped = bench.node("n3").stopped();
@@ -286,7 +289,7 @@ fn a_clone_is_verified_and_shows_its_progress() {
         request.leadership.as_mut().unwrap().cluster = Some(session.system_id());
         let error = data_dir::removal_permit(&node.paths, stopped, request).unwrap_err();
         assert!(matches!(error, DataDirError::Refused(RemovalRefusal::InUse)), "{error}");
-        assert!(matches!(data_dir::make_room(&node.paths).unwrap_err(), DataDirError::Occupied { .. }));
+        assert!(matches!(data_dir::create_empty(&node.paths).unwrap_err(), DataDirError::Occupied { .. }));
 
         let foreign = CloneOptions { system_id: Some(SystemId(42)), ..order };
         let error = clone::clone(&node.paths, &bench.path("other"), &foreign, &told).await.unwrap_err();
@@ -308,15 +311,15 @@ fn a_clone_follows_a_link() {
             options: config::ToolArguments::default(),
             version: session.version(),
         };
-        let room = data_dir::make_room(&node.paths).unwrap();
+        let room = data_dir::create_empty(&node.paths).unwrap();
         let told = watch::Sender::new(CloneProgress::default());
         let complete = clone::clone(&node.paths, room.path(), &order, &told).await.unwrap();
         data_dir::install(&node.paths, room, complete).unwrap();
         assert!(node.paths.data_dir.is_symlink() && disk.join("PG_VERSION").exists());
         node.follow(Some(&primary));
         let (_standby, standby_session) = node.start(StartRole::Standby).await;
-        assert!(standby_session.look().await.unwrap().in_recovery);
-        until("it waits for more of the log", async || standby_session.look().await.unwrap().quiet).await;
+        assert!(standby_session.status().await.unwrap().in_recovery);
+        until("it waits for more of the log", async || standby_session.status().await.unwrap().quiet).await;
     });
 }
 
@@ -350,7 +353,7 @@ fn a_cancelled_clone_is_killed() {
                 seen = tokio::time::timeout(LONG, heard.wait_for(|progress| progress.done > 0)) => { seen.unwrap().unwrap(); }
             }
         }
-        until("the source has no sender left", async || session.look().await.unwrap().senders.is_empty())
+        until("the source has no sender left", async || session.status().await.unwrap().senders.is_empty())
             .await;
         assert!(working_in(&incoming).is_empty() && !node.paths.data_dir.exists());
     });

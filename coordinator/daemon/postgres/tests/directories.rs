@@ -43,7 +43,7 @@ fn no_file_decides_where_a_server_runs() {
         let control = controldata::read(&node.paths).await.unwrap();
         let quarantine = node.paths.beside(".quarantine");
         let saved_wal =
-            data_dir::saved_wal(&node.paths, &stopped, &quarantine, &control, Some(control.redo)).unwrap();
+            data_dir::save(&node.paths, &stopped, &quarantine, &control, Some(control.redo)).unwrap();
         repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         assert_eq!(fs::read(theirs.paths.data_dir.join("global/pg_control")).unwrap(), untouched);
     });
@@ -74,7 +74,7 @@ fn logins_are_tried_before_a_takeover() {
     real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         let right = settings(bench, &node, "right");
-        let found = takeover::examine(&right).await;
+        let found = takeover::check_logins(&right).await;
         assert_eq!(found.obstacles, [] as [&str; 0]);
         assert!(found.advice.iter().any(|advice| advice.contains("replicator is missing")), "{found:?}");
 
@@ -84,14 +84,14 @@ fn logins_are_tried_before_a_takeover() {
             Arc::new(config::ClusterConfig::from_document(&rules).0),
             0,
         );
-        let found = takeover::examine(&closed).await.obstacles;
+        let found = takeover::check_logins(&closed).await.obstacles;
         assert!(found.iter().any(|one| one.contains("pg_hba does not let admin in")), "{found:?}");
 
         session.simple("CREATE ROLE replicator LOGIN").await.unwrap();
-        let found = takeover::examine(&right).await;
+        let found = takeover::check_logins(&right).await;
         assert!(matches!(&found.obstacles[..], [one] if one.contains("LOGIN REPLICATION")), "{found:?}");
         session.simple("DROP ROLE replicator").await.unwrap();
-        takeover::complete(&right).await;
+        takeover::create_missing_roles(&right).await;
         let made = "SELECT 1 FROM pg_roles WHERE rolname IN ('replicator', 'rewinder') AND rolcanlogin";
         assert_eq!(session.simple(made).await.unwrap().len(), 2);
 
@@ -100,7 +100,7 @@ fn logins_are_tried_before_a_takeover() {
         postmaster.signal(Signal::HUP).unwrap();
         let refused = async |password: &str| {
             let settings = settings(bench, &node, password);
-            takeover::examine(&settings)
+            takeover::check_logins(&settings)
                 .await
                 .obstacles
                 .iter()
@@ -111,7 +111,7 @@ fn logins_are_tried_before_a_takeover() {
 
         // These refusals are not about the password, so the advice is another one.
         let advises = async |words: &str| {
-            let found = takeover::examine(&right).await.obstacles;
+            let found = takeover::check_logins(&right).await.obstacles;
             found.iter().any(|one| one.contains(words) && !one.contains("PASSWORD"))
         };
         fs::write(node.paths.hba(), "local all rewinder trust\n").unwrap();
@@ -234,7 +234,7 @@ fn settings_that_are_too_low_for_the_data_are_found() {
         ] {
             session.simple(sql).await.unwrap();
         }
-        let found = takeover::examine(&settings(bench, &node, "any")).await.obstacles;
+        let found = takeover::check_logins(&settings(bench, &node, "any")).await.obstacles;
         assert!(
             found.iter().any(|one| one.contains("would not start again") && one.contains("wal_level")),
             "{found:?}"

@@ -25,7 +25,7 @@ fn a_running_server_is_adopted_and_stopped_cleanly() {
         let FoundProcesses::Running(adopted) = process::find(&node.paths).unwrap() else {
             panic!("not found")
         };
-        assert_eq!((adopted.pid(), adopted.started()), (postmaster.pid(), postmaster.started()));
+        assert_eq!((adopted.pid(), adopted.start_ticks()), (postmaster.pid(), postmaster.start_ticks()));
         assert_eq!(controldata::head(&node.paths.data_dir).unwrap().state, DbState::InProduction);
         drop(session);
         let began = Moment::now();
@@ -83,8 +83,8 @@ fn a_killed_postmaster_leaves_nothing_and_restarts_in_place() {
         let session = node.session().await;
         session.simple("INSERT INTO public.t VALUES (0)").await.unwrap();
         println!("writable again after {:?}", Moment::now().since(began));
-        let look = session.look().await.unwrap();
-        assert_eq!((look.in_recovery, look.timeline.0), (false, 1));
+        let server_status = session.status().await.unwrap();
+        assert_eq!((server_status.in_recovery, server_status.timeline.0), (false, 1));
         assert_eq!(
             session.simple("SELECT count(*) FROM public.t").await.unwrap(),
             [[Some("1001".to_owned())]]
@@ -217,19 +217,19 @@ fn a_promotion_creates_an_unused_timeline() {
         let (standby, standby_postmaster, standby_session) = bench.standby("n2", &primary).await;
         let (other, other_postmaster, other_session) = bench.standby("n3", &primary).await;
         session.simple("CREATE TABLE public.t (i int)").await.unwrap();
-        let sent = session.look().await.unwrap();
+        let sent = session.status().await.unwrap();
         for session in [&standby_session, &other_session] {
             until("the table has arrived", async || {
-                session.look().await.unwrap().standby.replayed >= sent.flush
+                session.status().await.unwrap().standby.replayed >= sent.flush
             })
             .await;
         }
         start_stop::stop(&primary.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
-        promote::reserve(&standby.paths, Timeline(1), Timeline(4)).unwrap();
+        promote::reserve_timelines(&standby.paths, Timeline(1), Timeline(4)).unwrap();
         promote(&standby.paths, &standby_postmaster, &standby_session, LONG, || true).await.unwrap();
-        promote::release(&standby.paths).unwrap();
-        let look = standby_session.look().await.unwrap();
-        assert_eq!((look.in_recovery, look.timeline), (false, Timeline(5)));
+        promote::release_timelines(&standby.paths).unwrap();
+        let server_status = standby_session.status().await.unwrap();
+        assert_eq!((server_status.in_recovery, server_status.timeline), (false, Timeline(5)));
         let history = |node: &TestInstance, number: u32| {
             node.paths.data_dir.join(format!("pg_wal/{number:08X}.history")).exists()
         };
@@ -238,17 +238,17 @@ fn a_promotion_creates_an_unused_timeline() {
 
         let conf = other.conf(Some(&standby));
         replication::follow(&other.paths, &conf, &other_postmaster, 150_000).await.unwrap();
-        let written = standby_session.look().await.unwrap().flush;
-        let caught_up = async || other_session.look().await.unwrap().standby.replayed >= written;
+        let written = standby_session.status().await.unwrap().flush;
+        let caught_up = async || other_session.status().await.unwrap().standby.replayed >= written;
         until("n3 has come from timeline 1 to 5", caught_up).await;
         drop(other_session);
         start_stop::stop(&other.paths, &other_postmaster, ShutdownMode::Immediate, LONG).await.unwrap();
-        promote::reserve(&other.paths, Timeline(5), Timeline(6)).unwrap();
+        promote::reserve_timelines(&other.paths, Timeline(5), Timeline(6)).unwrap();
         other.follow(None);
         let (_, alone) = other.start(StartRole::Standby).await;
         assert!(!history(&other, 6), "a mark above the newest history would keep it from starting");
         until("n3 has replayed what it had of timeline 5", async || {
-            alone.look().await.unwrap().standby.replayed >= written
+            alone.status().await.unwrap().standby.replayed >= written
         })
         .await;
 
@@ -266,14 +266,15 @@ fn a_standby_follows_and_is_promoted() {
         session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         let (standby, standby_postmaster, standby_session) = bench.standby("n2", &primary).await;
         session.simple("INSERT INTO public.t VALUES (1)").await.unwrap();
-        let sent = session.look().await.unwrap();
+        let sent = session.status().await.unwrap();
         until("the row has arrived", async || {
-            standby_session.look().await.unwrap().standby.replayed >= sent.flush
+            standby_session.status().await.unwrap().standby.replayed >= sent.flush
         })
         .await;
-        let look = standby_session.look().await.unwrap();
+        let server_status = standby_session.status().await.unwrap();
         assert!(
-            look.in_recovery && look.standby.receiver.is_some_and(|receiver| receiver.status == "streaming")
+            server_status.in_recovery
+                && server_status.standby.receiver.is_some_and(|receiver| receiver.status == "streaming")
         );
         drop(session);
         let began = Moment::now();
@@ -285,18 +286,18 @@ fn a_standby_follows_and_is_promoted() {
         println!("promoted in {:?}, in all {:?}", Moment::now().since(promoting), Moment::now().since(began));
         standby_session.simple("INSERT INTO public.t VALUES (2)").await.unwrap();
         println!("written after {:?}", Moment::now().since(began));
-        let look = standby_session.look().await.unwrap();
-        assert_eq!((look.in_recovery, look.timeline.0), (false, 2));
+        let server_status = standby_session.status().await.unwrap();
+        assert_eq!((server_status.in_recovery, server_status.timeline.0), (false, 2));
         // The server accepts the configuration of a primary with a reload.
         let conf = Conf { recovery: None, ..standby.conf(None) };
-        assert!(conf::write(&standby.paths, &conf).unwrap().any());
+        assert!(conf::write(&standby.paths, &conf).unwrap().needs_reload());
         start_stop::reload(&standby_postmaster).unwrap();
         let log = || std::fs::read_to_string(&standby.paths.log).unwrap();
         until("it has reloaded", async || log().contains("received SIGHUP")).await;
         standby_session.simple("SELECT 1").await.unwrap();
         assert!(!log().contains("contains errors"), "{}", log());
         // The standby has received all WAL of the old primary, including its shutdown checkpoint.
-        assert!(look.write > head.checkpoint);
+        assert!(server_status.write > head.checkpoint);
         assert_eq!(
             standby_session.simple("SELECT count(*) FROM public.t").await.unwrap(),
             [[Some("2".to_owned())]]
@@ -335,8 +336,9 @@ fn a_client_that_does_not_go_holds_up_no_stop() {
             std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|title| title.contains("idle"))
         });
         crate::os::program::pidfd::Pidfd::open(client.unwrap()).unwrap().signal(Signal::STOP).unwrap();
-        let patience = ShutdownTimeout::Checkpoint(Duration::from_millis(300));
-        let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, patience).await.unwrap();
+        let time_limit = ShutdownTimeout::Checkpoint(Duration::from_millis(300));
+        let halted =
+            start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, time_limit).await.unwrap();
         assert_eq!(halted.killed, Some("it did not stop in time"));
     });
 }
@@ -393,7 +395,7 @@ fn a_writable_server_does_not_outlive_its_lease() {
         postmaster.exited().await;
         assert!(Moment::now() >= soon.hard);
         told.wait_for(|state| state.fenced == 1 && state.held.is_none()).await.unwrap();
-        assert!(!flags.armed() && working_in(&node.paths.data_dir).is_empty());
+        assert!(!flags.is_armed() && working_in(&node.paths.data_dir).is_empty());
         // Test without a lease.
         let line = conf::command_line(&node.parameters);
         let proof = process::kill_all(&node.paths, LONG).await.unwrap();
@@ -412,7 +414,7 @@ fn nothing_becomes_writable_too_late() {
         let (standby, standby_postmaster, standby_session) = bench.standby("n2", &node).await;
         let promoted = promote(&standby.paths, &standby_postmaster, &standby_session, LONG, || false).await;
         assert!(matches!(promoted, Err(RunError::TooLate)), "{promoted:?}");
-        assert!(standby_session.look().await.unwrap().in_recovery);
+        assert!(standby_session.status().await.unwrap().in_recovery);
         assert!(!standby.paths.data_dir.join("promote").exists());
         // The request was sent in time but has not taken effect: wait for it after the deadline.
         standby_postmaster.signal(Signal::STOP).unwrap();
@@ -436,13 +438,14 @@ fn refused_connections_are_noticed() {
     use crate::postgres::status_query;
     real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
-        status_query::knock(&node.target(), LONG).await.unwrap();
+        status_query::test_connection(&node.target(), LONG).await.unwrap();
         postmaster.signal(Signal::STOP).unwrap();
-        assert!(!session.look().await.unwrap().in_recovery);
-        let shut = status_query::knock(&node.target(), Duration::from_millis(300)).await.unwrap_err();
+        assert!(!session.status().await.unwrap().in_recovery);
+        let shut =
+            status_query::test_connection(&node.target(), Duration::from_millis(300)).await.unwrap_err();
         assert_eq!(shut.kind(), std::io::ErrorKind::TimedOut);
         postmaster.signal(Signal::CONT).unwrap();
-        status_query::knock(&node.target(), LONG).await.unwrap();
+        status_query::test_connection(&node.target(), LONG).await.unwrap();
     });
 }
 

@@ -188,7 +188,11 @@ impl TestInstance {
         let info = upstream.map(|node| Conninfo::primary(&node.target(), &self.name, None, None));
         Conf {
             parameters: self.parameters.clone(),
-            recovery: Some(conf::recovery(info.as_ref().map(|info| (info, None)), &BTreeMap::new(), 150_000)),
+            recovery: Some(conf::recovery_settings(
+                info.as_ref().map(|info| (info, None)),
+                &BTreeMap::new(),
+                150_000,
+            )),
             ..Conf::default()
         }
     }

@@ -21,9 +21,9 @@ use crate::postgres::{
 };
 
 async fn caught_up(primary: &PostgresSession, standby: &PostgresSession) {
-    let end = primary.look().await.unwrap().write;
+    let end = primary.status().await.unwrap().write;
     until("the standby has replayed everything", async || {
-        standby.look().await.unwrap().standby.replayed >= end
+        standby.status().await.unwrap().standby.replayed >= end
     })
     .await;
 }
@@ -44,21 +44,20 @@ fn verdict(
     coordinator::compare_histories(control.timeline, end, was_primary, &[], &history)
 }
 
-fn order(leader: &TestInstance, floor: Lsn) -> RewindOptions {
+fn order(leader: &TestInstance, minimum_lsn: Lsn) -> RewindOptions {
     RewindOptions {
         source: leader.target(),
         options: config::ToolArguments::default(),
         restore_command: None,
         archive_command: None,
         version: 150_000,
-        floor,
+        minimum_lsn,
     }
 }
 
 async fn wal_backup_before(node: &TestInstance, control: &ControlFile, fork: Lsn) -> WalBackup {
     let from = waldump::checkpoint_before(&node.paths, control, fork).await.unwrap();
-    data_dir::saved_wal(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from)
-        .unwrap()
+    data_dir::save(&node.paths, &node.stopped(), &node.paths.beside(".quarantine"), control, from).unwrap()
 }
 
 /// After a switchover, the shutdown checkpoint of the old primary ends where the new timeline
@@ -83,11 +82,11 @@ fn a_former_primary_follows_after_a_clean_handover() {
         let began = Moment::now();
         old.follow(Some(&new));
         let (_postmaster, session) = old.start(StartRole::Standby).await;
-        until("it streams", async || session.look().await.unwrap().standby.receiver.is_some()).await;
+        until("it streams", async || session.status().await.unwrap().standby.receiver.is_some()).await;
         println!("old primary streams again after {:?}", Moment::now().since(began));
         new_session.simple("CREATE TABLE public.t (i int)").await.unwrap();
         caught_up(&new_session, &session).await;
-        assert_eq!(session.look().await.unwrap().timeline, Timeline(2));
+        assert_eq!(session.status().await.unwrap().timeline, Timeline(2));
     });
 }
 
@@ -105,7 +104,7 @@ fn a_diverged_primary_is_rewound() {
         old_session.simple("INSERT INTO public.t VALUES (-1); SELECT pg_switch_wal()").await.unwrap();
         old_session.checkpoint(LONG).await.unwrap();
         old_session.simple("INSERT INTO public.t VALUES (-1)").await.unwrap();
-        let floor = old_session.look().await.unwrap().write;
+        let minimum_lsn = old_session.status().await.unwrap().write;
         old_postmaster.signal(Signal::KILL).unwrap();
         let stopped = process::kill_all(&old.paths, LONG).await.unwrap();
 
@@ -116,7 +115,7 @@ fn a_diverged_primary_is_rewound() {
         let fork = leader.switches.first().unwrap().at;
         // Segment 0 does not exist. An attempt that finds a gap must not take space.
         let quarantine = old.paths.beside(".quarantine");
-        assert!(data_dir::saved_wal(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
+        assert!(data_dir::save(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
         assert!(!quarantine.exists());
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
@@ -135,14 +134,14 @@ fn a_diverged_primary_is_rewound() {
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the copy of the WAL");
         let rewinding = Moment::now();
-        repair::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, floor)).await.unwrap();
+        repair::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, minimum_lsn)).await.unwrap();
         println!(
             "rewound in {:?}, {:?} after the crash",
             Moment::now().since(rewinding),
             Moment::now().since(began)
         );
         let mark = UnfinishedWork::Rewind.read(&old.paths).unwrap().unwrap();
-        assert!(mark.done && mark.floor == Some(floor.0));
+        assert!(mark.done && mark.minimum_lsn == Some(minimum_lsn.0));
         old.follow(Some(&new));
         let (_postmaster, session) = old.start(StartRole::Standby).await;
         caught_up(&new_session, &session).await;
@@ -171,12 +170,12 @@ fn a_standby_starts_beside_a_foreign_history_file() {
         drop(session);
         start_stop::stop(&old.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
 
-        let (own, reached) = controldata::read(&old.paths).await.unwrap().reached();
+        let (own, reached) = controldata::read(&old.paths).await.unwrap().minimum_replay_end();
         assert_eq!(promote::remove_foreign_histories(&old.paths, own, reached).unwrap(), [2]);
         let (_postmaster, session) = old.start(StartRole::Standby).await;
-        assert_eq!(session.look().await.unwrap().timeline, Timeline(1));
+        assert_eq!(session.status().await.unwrap().timeline, Timeline(1));
 
-        let (own, reached) = controldata::read(&new.paths).await.unwrap().reached();
+        let (own, reached) = controldata::read(&new.paths).await.unwrap().minimum_replay_end();
         assert!(
             promote::remove_foreign_histories(&new.paths, own, reached).unwrap().is_empty(),
             "its own stays"
@@ -250,7 +249,7 @@ fn a_failed_rewind_leaves_its_mark() {
             UnfinishedWork::Rewind
                 .read(&node.paths)
                 .unwrap()
-                .is_some_and(|mark| !mark.done && mark.floor == Some(7))
+                .is_some_and(|mark| !mark.done && mark.minimum_lsn == Some(7))
         );
     });
 }
@@ -306,7 +305,7 @@ fn the_end_of_a_crashed_log_is_found() {
             session.simple("SELECT pg_switch_wal()").await.unwrap();
             session.simple("INSERT INTO public.t SELECT generate_series(1, 1000)").await.unwrap();
         }
-        let flushed = session.look().await.unwrap().flush;
+        let flushed = session.status().await.unwrap().flush;
         postmaster.signal(Signal::KILL).unwrap();
         process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
@@ -329,7 +328,7 @@ fn the_end_of_a_crashed_log_is_found() {
             version: session.version(),
         };
         let (told, _heard) = tokio::sync::watch::channel(crate::postgres::progress::CloneProgress::default());
-        let room = data_dir::make_room(&copy.paths).unwrap();
+        let room = data_dir::create_empty(&copy.paths).unwrap();
         let complete = crate::postgres::clone::clone(&copy.paths, room.path(), &order, &told).await.unwrap();
         data_dir::install(&copy.paths, room, complete).unwrap();
         let control = controldata::read(&copy.paths).await.unwrap();
@@ -417,7 +416,7 @@ fn a_standby_changes_its_source_without_a_restart() {
         let followed = replication::follow(&third.paths, &conf, &p3, 150_000).await.unwrap();
         assert_eq!(followed, UpstreamChange::Reloaded);
         until("it streams from the new primary", async || {
-            let receiver = s3.look().await.unwrap().standby.receiver;
+            let receiver = s3.status().await.unwrap().standby.receiver;
             receiver.is_some_and(|receiver| {
                 receiver.status == "streaming" && receiver.sender_host.as_deref() == Some(second.sockets())
             })
@@ -433,7 +432,7 @@ fn a_standby_changes_its_source_without_a_restart() {
         let process::FoundProcesses::Running(same) = process::find(&third.paths).unwrap() else {
             panic!("gone")
         };
-        assert_eq!((same.pid(), same.started()), (p3.pid(), p3.started()));
+        assert_eq!((same.pid(), same.start_ticks()), (p3.pid(), p3.start_ticks()));
         assert_eq!(
             replication::follow(&third.paths, &third.conf(None), &p3, 120_000).await.unwrap(),
             UpstreamChange::NeedsRestart
@@ -452,11 +451,11 @@ fn slots_are_created_advanced_and_dropped() {
             assert!(slots::create(session, "n3").await.unwrap());
             assert!(!slots::create(session, "n3").await.unwrap());
         }
-        let of = async |session: &PostgresSession| session.look().await.unwrap().slots.first().cloned();
+        let of = async |session: &PostgresSession| session.status().await.unwrap().slots.first().cloned();
         let before = of(&s2).await.unwrap().restart.unwrap();
         s1.simple("CREATE TABLE public.t (i int); SELECT pg_switch_wal()").await.unwrap();
         caught_up(&s1, &s2).await;
-        let replayed = s2.look().await.unwrap().standby.replayed;
+        let replayed = s2.status().await.unwrap().standby.replayed;
         slots::advance(&s2, "n3", replayed).await.unwrap();
         assert!(of(&s2).await.unwrap().restart.unwrap() > before);
         let there = of(&s2).await.unwrap().restart;

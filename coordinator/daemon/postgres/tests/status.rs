@@ -21,7 +21,7 @@ fn the_status_query_reads_all_values_of_a_primary() {
         let (_standby, _standby_postmaster, standby_session) = bench.standby("n2", &node).await;
         until("it streams", async || {
             session
-                .look()
+                .status()
                 .await
                 .unwrap()
                 .senders
@@ -29,29 +29,40 @@ fn the_status_query_reads_all_values_of_a_primary() {
                 .any(|sender| sender.application_name == "n2" && sender.flush.is_some())
         })
         .await;
-        let look = session.look().await.unwrap();
-        assert!(!look.in_recovery && look.write >= look.flush && look.flush.0 > 0);
-        assert_eq!((look.timeline.0, look.standby.received.0, look.standby.receiver.clone()), (1, 0, None));
-        let sender = look.senders.iter().find(|sender| sender.application_name == "n2").unwrap();
+        let server_status = session.status().await.unwrap();
+        assert!(
+            !server_status.in_recovery
+                && server_status.write >= server_status.flush
+                && server_status.flush.0 > 0
+        );
+        assert_eq!(
+            (
+                server_status.timeline.0,
+                server_status.standby.received.0,
+                server_status.standby.receiver.clone()
+            ),
+            (1, 0, None)
+        );
+        let sender = server_status.senders.iter().find(|sender| sender.application_name == "n2").unwrap();
         assert_eq!(
             (sender.state.as_deref(), sender.sync_state.as_deref()),
             (Some("streaming"), Some("async"))
         );
-        let slot = look.slots.first().unwrap();
+        let slot = server_status.slots.first().unwrap();
         assert_eq!((slot.name.as_str(), slot.kind.as_str(), slot.active), ("n2", "physical", false));
         assert!(slot.restart.is_some() && slot.wal_status.as_deref() == Some("reserved"));
-        let there = standby_session.look().await.unwrap();
+        let there = standby_session.status().await.unwrap();
         assert!(
             there.in_recovery
                 && there.write.0 == 0
                 && there.standby.received.0 > 0
                 && !there.standby.replay_paused
         );
-        assert_eq!((there.system_id, there.timeline), (look.system_id, look.timeline));
+        assert_eq!((there.system_id, there.timeline), (server_status.system_id, server_status.timeline));
         assert_eq!(there.standby.receiver.unwrap().sender_host.as_deref(), Some(node.sockets()));
         let began = Moment::now();
         for _ in 0..200 {
-            session.look().await.unwrap();
+            session.status().await.unwrap();
         }
         println!("one look: {:?}", Moment::now().since(began) / 200);
         let began = Moment::now();
@@ -105,11 +116,12 @@ fn roles_are_made_and_changed_and_their_passwords_stay_secret() {
         })
         .await;
         let (first, second) = (Secret::new("hush'1\\".into()), Secret::new("hush2".into()));
-        initdb::ensure(&session, "replicator", Some(&first), &["REPLICATION"]).await.unwrap();
-        initdb::ensure(&session, "replicator", Some(&second), &["REPLICATION"]).await.unwrap();
-        initdb::ensure(&session, "Rewind \"er\"", Some(&second), &[]).await.unwrap();
+        initdb::create_or_alter_role(&session, "replicator", Some(&first), &["REPLICATION"]).await.unwrap();
+        initdb::create_or_alter_role(&session, "replicator", Some(&second), &["REPLICATION"]).await.unwrap();
+        initdb::create_or_alter_role(&session, "Rewind \"er\"", Some(&second), &[]).await.unwrap();
         initdb::grant_rewind(&session, "Rewind \"er\"").await.unwrap();
-        let failed = initdb::ensure(&session, "x", Some(&second), &["NONSENSE"]).await.unwrap_err();
+        let failed =
+            initdb::create_or_alter_role(&session, "x", Some(&second), &["NONSENSE"]).await.unwrap_err();
         assert!(!failed.to_string().contains("hush"), "{failed}");
         let rows = session
             .simple("SELECT rolname, rolreplication, rolsuper, rolcanlogin FROM pg_roles WHERE rolname ~* 'rep|rew' ORDER BY 1")
@@ -209,7 +221,7 @@ fn parameters_are_fitted_to_the_server() {
             ]
             .map(|(k, v)| (k.to_owned(), v.to_owned())),
         );
-        let changes = catalog.fit(&node.paths, &mut parameters).await.unwrap();
+        let changes = catalog.make_valid(&node.paths, &mut parameters).await.unwrap();
         assert_eq!(changes.len(), 2, "{changes:?}");
         assert_eq!(parameters.get("autovacuum_naptime").map(String::as_str), Some("1"));
         let left: Vec<_> = parameters.keys().map(String::as_str).collect();
@@ -235,7 +247,7 @@ fn a_mistake_is_found_whatever_the_files_say() {
             ("maintenance_work_mem", "1GB"),
         ];
         let mut parameters = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let changes = catalog.fit(&node.paths, &mut parameters).await.unwrap();
+        let changes = catalog.make_valid(&node.paths, &mut parameters).await.unwrap();
         let left: Vec<_> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(
             left,
@@ -391,7 +403,7 @@ fn no_default_of_sessions_keeps_the_daemon_out() {
         primary.simple("CREATE TABLE public.seen (i int)").await.unwrap();
         for session in [primary, standby] {
             session.simple("SELECT pg_sleep(0.2)").await.unwrap();
-            session.look().await.unwrap();
+            session.status().await.unwrap();
             let rows = session.simple("SELECT current_user, '\\'::text, '\\x01'::bytea").await.unwrap();
             let texts: Vec<_> = rows.into_iter().flatten().flatten().collect();
             assert_eq!(texts, ["admin", "\\", "\\x01"]);

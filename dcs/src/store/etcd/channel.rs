@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel as Connections, Endpoint, Uri};
 
-use crate::store::etcd::connect::CONNECT;
+use crate::store::etcd::connect::CONNECT_TIMEOUT;
 
 /// Creates a channel to `http://host:port`. It connects at the first request.
 ///
@@ -64,7 +64,7 @@ fn bad(url: &str, error: &dyn std::fmt::Display) -> String {
 
 fn endpoint(url: &str) -> Result<Endpoint, String> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| bad(url, &error))?;
-    Ok(endpoint.connect_timeout(CONNECT))
+    Ok(endpoint.connect_timeout(CONNECT_TIMEOUT))
 }
 
 async fn open(host: &str, port: u16) -> io::Result<TcpStream> {

@@ -18,7 +18,7 @@ use crate::store::etcd::error::wants_no_login;
 use crate::tls::ServerVerifier;
 
 /// Timeout for a connection to one server.
-pub(crate) const CONNECT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Files in which Linux distributions keep the trusted CA certificates.
 const SYSTEM_AUTHORITIES: [&str; 3] =

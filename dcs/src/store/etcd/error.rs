@@ -85,7 +85,7 @@ fn by_status(code: i32, message: &str) -> ErrorClass {
         DATA_LOSS => ErrorClass::NotSent(text),
         RESOURCE_EXHAUSTED if message.contains("too many requests") => ErrorClass::NotSent(text),
         // The code depends on the version of etcd, for example if a learner refuses a request.
-        UNAVAILABLE | FAILED_PRECONDITION if never_left(message) => ErrorClass::NotSent(text),
+        UNAVAILABLE | FAILED_PRECONDITION if was_not_executed(message) => ErrorClass::NotSent(text),
         INVALID_ARGUMENT | NOT_FOUND | ALREADY_EXISTS | FAILED_PRECONDITION | OUT_OF_RANGE
         | RESOURCE_EXHAUSTED | UNIMPLEMENTED => ErrorClass::Final(StoreError::Refused(text)),
         _ => ErrorClass::Doubtful(text),
@@ -93,7 +93,7 @@ fn by_status(code: i32, message: &str) -> ErrorClass {
 }
 
 /// True for failed connections, and for errors that etcd returns before it executes a request.
-fn never_left(message: &str) -> bool {
+fn was_not_executed(message: &str) -> bool {
     [
         "connect error",
         "no leader",

@@ -23,9 +23,14 @@ struct KeepAliveStream {
 }
 
 impl KeepAlive {
-    pub async fn keep(&self, pool: &EndpointPool, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        let mut slot = self.slot(patience).await?;
-        let mut attempts = RequestAttempts::new(patience);
+    pub async fn keep(
+        &self,
+        pool: &EndpointPool,
+        lease: i64,
+        time_limit: Timeouts,
+    ) -> Result<(), StoreError> {
+        let mut slot = self.slot(time_limit).await?;
+        let mut attempts = RequestAttempts::new(time_limit);
         while let Some(each) = attempts.next().await {
             // Take the stream out of the slot. If this attempt is cancelled, the stream is then
             // closed as well.
@@ -49,24 +54,24 @@ impl KeepAlive {
                     return Ok(());
                 }
                 Err(outcome) => {
-                    if let Some(error) = pool.judge(&endpoint, outcome, true, &mut attempts) {
+                    if let Some(error) = pool.note_failure(&endpoint, outcome, true, &mut attempts) {
                         return Err(error);
                     }
                 }
             }
         }
-        Err(attempts.given_up())
+        Err(attempts.final_error())
     }
 
     /// Locks the stream. Usually it is free, and no timeout is needed.
     async fn slot(
         &self,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<MutexGuard<'_, Option<Box<KeepAliveStream>>>, StoreError> {
         if let Ok(slot) = self.0.try_lock() {
             return Ok(slot);
         }
-        let slot = tokio::time::timeout(patience.total, self.0.lock()).await;
+        let slot = tokio::time::timeout(time_limit.total, self.0.lock()).await;
         slot.map_err(|_| StoreError::Unreachable("another renewal is under way".to_owned()))
     }
 }

@@ -44,7 +44,7 @@ impl EtcdStore {
 }
 
 impl Store for EtcdStore {
-    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
+    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
         let call = |client: &Client| {
             let mut client = client.kv_client();
             async move {
@@ -53,11 +53,11 @@ impl Store for EtcdStore {
                 Ok(EtcdResponse::new(got.header(), records))
             }
         };
-        let answer = self.pool.call(patience, true, call).await?;
+        let answer = self.pool.call(time_limit, true, call).await?;
         Ok(StoreSnapshot { revision: Revision(answer.revision()), records: answer.value })
     }
 
-    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
         let call = |client: &Client| {
             let (mut client, request) = (client.kv_client(), request(txn));
             async move {
@@ -69,13 +69,13 @@ impl Store for EtcdStore {
                 Ok(EtcdResponse::new(got.header(), (got.succeeded(), read)))
             }
         };
-        let answer = self.pool.call(patience, txn.then.is_empty(), call).await?;
+        let answer = self.pool.call(time_limit, txn.then.is_empty(), call).await?;
         let revision = Revision(answer.revision());
         let (held, record) = answer.value;
         Ok(Committed { held, revision, record })
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
+    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let call = |client: &Client| {
             let mut client = client.lease_client();
@@ -85,15 +85,15 @@ impl Store for EtcdStore {
             }
         };
         // Safe to repeat: if the answer is lost, the unused lease expires.
-        let (lease, ttl) = self.pool.call(patience, true, call).await?.value;
+        let (lease, ttl) = self.pool.call(time_limit, true, call).await?.value;
         Ok(LeaseGrant { lease, ttl: Duration::from_secs(u64::try_from(ttl).unwrap_or(0)) })
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        self.keeping.keep(&self.pool, lease, patience).await
+    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.keeping.keep(&self.pool, lease, time_limit).await
     }
 
-    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
+    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
         let call = |client: &Client| {
             let mut client = client.lease_client();
             async move {
@@ -101,7 +101,7 @@ impl Store for EtcdStore {
                 Ok(EtcdResponse::new(got.header(), ()))
             }
         };
-        match self.pool.call(patience, true, call).await {
+        match self.pool.call(time_limit, true, call).await {
             Ok(_) | Err(StoreError::LeaseGone) => Ok(()),
             Err(error) => Err(error),
         }
@@ -111,9 +111,9 @@ impl Store for EtcdStore {
         &self,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<BackendWatch, StoreError> {
-        Ok(EtcdWatch::open(&self.pool, prefix, from, patience).await?.into())
+        Ok(EtcdWatch::open(&self.pool, prefix, from, time_limit).await?.into())
     }
 }
 

@@ -17,7 +17,7 @@ use crate::store::etcd::{settings, srv};
 use crate::store::{StoreError, Timeouts};
 
 /// Timeout for reading the member list.
-const LEARN: Duration = Duration::from_millis(100);
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// True after etcd was asked for its version. This happens once per process.
 static WARNED: AtomicBool = AtomicBool::new(false);
@@ -92,7 +92,7 @@ pub(crate) struct KnownCluster {
 
 impl KnownCluster {
     /// Returns an error if the store has lost revisions.
-    fn believed(&self) -> Result<(), StoreError> {
+    fn check_revision(&self) -> Result<(), StoreError> {
         match self.past.get() {
             None => Ok(()),
             Some((seen, now)) => Err(StoreError::Regressed { seen: *seen, now: *now }),
@@ -102,7 +102,7 @@ impl KnownCluster {
     /// Records that a write got a lower revision than we had seen. Then the store was replaced by
     /// an older copy, because a majority confirmed the write. Kept until the daemon restarts,
     /// because new writes soon raise the revision again.
-    fn wrote(&self, refused: &StoreError) {
+    fn note_lower_revision(&self, refused: &StoreError) {
         if let StoreError::Regressed { seen, now } = refused
             && self.past.set((*seen, *now)).is_ok()
         {
@@ -113,7 +113,7 @@ impl KnownCluster {
     /// Checks that the answer comes from our cluster. If `floor` is given, its revision must not be
     /// lower.
     pub fn check(&self, stamp: ResponseStamp, floor: Option<i64>) -> Result<(), StoreError> {
-        self.believed()?;
+        self.check_revision()?;
         if stamp.cluster != 0 {
             let set = self.cluster.compare_exchange(0, stamp.cluster, Ordering::AcqRel, Ordering::Acquire);
             if let Err(was) = set
@@ -182,7 +182,7 @@ impl EndpointPool {
     }
 
     /// The receiver is notified when we leave a server or get no answer from it.
-    pub fn doubts(&self) -> watch::Receiver<u64> {
+    pub fn server_changes(&self) -> watch::Receiver<u64> {
         self.doubts.subscribe()
     }
 
@@ -198,7 +198,7 @@ impl EndpointPool {
 
     /// Returns the current server. Asks DNS first if no server is known.
     pub async fn current(&self) -> Result<Arc<EtcdEndpoint>, StoreError> {
-        self.follow_news();
+        self.apply_changes();
         let current = || {
             let ring = self.ring();
             ring.endpoints.get(ring.current).cloned()
@@ -217,8 +217,8 @@ impl EndpointPool {
     }
 
     /// Applies changed settings and the current member list of etcd. Configured servers come first.
-    fn follow_news(&self) {
-        let news = settings::news();
+    fn apply_changes(&self) {
+        let news = settings::generation();
         {
             let mut ring = self.ring();
             if ring.news == news {
@@ -256,7 +256,7 @@ impl EndpointPool {
 
     /// Changes to the next server if `endpoint` is the current one. With `restart_checks`, its connection
     /// is closed.
-    pub fn leave(&self, endpoint: &Arc<EtcdEndpoint>, afresh: bool) {
+    pub fn next_server(&self, endpoint: &Arc<EtcdEndpoint>, afresh: bool) {
         {
             let mut ring = self.ring();
             let count = ring.endpoints.len().max(1);
@@ -294,7 +294,7 @@ impl EndpointPool {
                 .check(named.header().into(), None)
                 .map_err(|error| ErrorClass::NotSent(error.to_string()))?;
             tracing::debug!("connected to etcd at {}", endpoint.url);
-            self.learn(&client).await;
+            self.read_members(&client).await;
             // Apply the member list that other connections have read.
             self.ring().news = 0;
             look_at_version(&mut client).await;
@@ -308,7 +308,7 @@ impl EndpointPool {
     /// [`StoreError::Unknown`] at once.
     pub async fn call<T, F, R>(
         &self,
-        patience: Timeouts,
+        time_limit: Timeouts,
         repeatable: bool,
         call: F,
     ) -> Result<EtcdResponse<T>, StoreError>
@@ -316,8 +316,8 @@ impl EndpointPool {
         F: Fn(&Client) -> R,
         R: Future<Output = Result<EtcdResponse<T>, etcd_client::Error>>,
     {
-        self.known.believed()?;
-        let mut attempts = RequestAttempts::new(patience);
+        self.known.check_revision()?;
+        let mut attempts = RequestAttempts::new(time_limit);
         while let Some(each) = attempts.next().await {
             let endpoint = match Box::pin(self.current()).await {
                 Ok(endpoint) => endpoint,
@@ -346,22 +346,22 @@ impl EndpointPool {
                         ErrorClass::NotSent(error.to_string())
                     }
                     Err(error) => {
-                        self.known.wrote(&error);
+                        self.known.note_lower_revision(&error);
                         ErrorClass::Doubtful(error.to_string())
                     }
                 },
                 Ok(Err(outcome)) => outcome,
                 Err(_) => ErrorClass::silent(&endpoint.url, sent.load(Ordering::Acquire)),
             };
-            if let Some(error) = self.judge(&endpoint, outcome, repeatable, &mut attempts) {
+            if let Some(error) = self.note_failure(&endpoint, outcome, repeatable, &mut attempts) {
                 return Err(error);
             }
         }
-        Err(attempts.given_up())
+        Err(attempts.final_error())
     }
 
     /// Changes the server after a failure. Returns an error if the request must not be tried again.
-    pub fn judge(
+    pub fn note_failure(
         &self,
         endpoint: &Arc<EtcdEndpoint>,
         outcome: ErrorClass,
@@ -370,31 +370,31 @@ impl EndpointPool {
     ) -> Option<StoreError> {
         match outcome {
             ErrorClass::NotSent(why) => {
-                self.leave(endpoint, true);
+                self.next_server(endpoint, true);
                 attempts.failed(self.count(), why);
             }
             ErrorClass::Silent { was_sent: false, why } => {
-                self.leave(endpoint, true);
+                self.next_server(endpoint, true);
                 attempts.unanswered(self.count(), why);
             }
             ErrorClass::Doubtful(why) if !repeatable => {
-                self.doubt(endpoint);
+                self.leave_silent_server(endpoint);
                 return Some(StoreError::Unknown(why));
             }
             ErrorClass::Silent { was_sent: true, why } if !repeatable => {
-                self.doubt(endpoint);
-                return Some(StoreError::Unknown(attempts.timed(&why)));
+                self.leave_silent_server(endpoint);
+                return Some(StoreError::Unknown(attempts.with_total_time(&why)));
             }
             ErrorClass::Doubtful(why) => {
-                self.doubt(endpoint);
+                self.leave_silent_server(endpoint);
                 attempts.failed(self.count(), why);
             }
             ErrorClass::Silent { was_sent: true, why } => {
-                self.doubt(endpoint);
+                self.leave_silent_server(endpoint);
                 attempts.unanswered(self.count(), why);
             }
             ErrorClass::Auth(why) => {
-                self.leave(endpoint, true);
+                self.next_server(endpoint, true);
                 if attempts.logins >= 2 || settings::in_force(&self.config).user.is_none() {
                     return Some(StoreError::Auth(why));
                 }
@@ -406,27 +406,29 @@ impl EndpointPool {
     }
 
     /// Leaves a server that did not answer. Closes the connection after the second time in a row.
-    fn doubt(&self, endpoint: &Arc<EtcdEndpoint>) {
+    fn leave_silent_server(&self, endpoint: &Arc<EtcdEndpoint>) {
         let silent = endpoint.silent.fetch_add(1, Ordering::AcqRel) + 1;
-        self.leave(endpoint, silent >= 2);
+        self.next_server(endpoint, silent >= 2);
     }
 
     /// Reads the member list regularly, because etcd may move to other hosts one by one.
     pub async fn refresh_members(&self, endpoint: &EtcdEndpoint) {
         let cluster = self.known.cluster.load(Ordering::Acquire);
         if let Some(client) = endpoint.client.get().filter(|_| settings::wants_members(cluster)) {
-            self.learn(client).await;
+            self.read_members(client).await;
         }
     }
 
     /// Reads the member list, unless only the listed servers may be used. The timeout is short,
     /// because the caller does not need the list now.
-    async fn learn(&self, client: &Client) {
+    async fn read_members(&self, client: &Client) {
         if matches!(settings::in_force(&self.config).endpoints, Endpoints::Listed { fixed: true, .. }) {
             return;
         }
         let mut asked = client.cluster_client();
-        let Ok(Ok(list)) = tokio::time::timeout(LEARN, asked.member_list()).await else { return };
+        let Ok(Ok(list)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, asked.member_list()).await else {
+            return;
+        };
         let Some(header) = list.header() else { return };
         if self.known.check(Some(header).into(), None).is_err() {
             return;
@@ -434,7 +436,7 @@ impl EndpointPool {
         // A learner refuses our requests.
         let voters = list.members().iter().filter(|member| !member.is_learner());
         let urls = voters.flat_map(|member| member.client_urls().iter().cloned());
-        settings::learn_members(header.cluster_id(), urls.collect());
+        settings::set_members(header.cluster_id(), urls.collect());
     }
 }
 
@@ -444,8 +446,8 @@ async fn look_at_version(client: &mut Client) {
     if WARNED.swap(true, Ordering::Relaxed) {
         return;
     }
-    let Ok(Ok(status)) = tokio::time::timeout(LEARN, client.status()).await else { return };
-    if !keeps_leases(status.version()) {
+    let Ok(Ok(status)) = tokio::time::timeout(MEMBER_LIST_TIMEOUT, client.status()).await else { return };
+    if !has_lease_fixes(status.version()) {
         tracing::warn!(
             "etcd {} can end leases too early when its leader stalls, which makes a healthy primary step down: \
              upgrade it to 3.5.23, 3.6.5 or later",
@@ -455,7 +457,7 @@ async fn look_at_version(client: &mut Client) {
 }
 
 /// True if the version has the fixes for leases (etcd #15247, #20590, #21638; F81, F82).
-fn keeps_leases(version: &str) -> bool {
+fn has_lease_fixes(version: &str) -> bool {
     let mut numbers = version.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     version >= (3, 6, 5) || ((3, 5, 23)..(3, 6, 0)).contains(&version)
@@ -489,7 +491,7 @@ mod tests {
             ("3.7.0-rc.1", true),
             ("x", false),
         ] {
-            assert_eq!(keeps_leases(version), good, "{version}");
+            assert_eq!(has_lease_fixes(version), good, "{version}");
         }
     }
 
@@ -503,10 +505,10 @@ mod tests {
     async fn a_server_is_left_once() {
         let pool = pool(&["http://a", "http://b"]);
         let first = pool.current().await.unwrap();
-        pool.leave(&first, false);
+        pool.next_server(&first, false);
         assert_eq!(pool.current().await.unwrap().url, "http://b");
         // If two requests fail on the same server, the next server must not be skipped.
-        pool.leave(&first, true);
+        pool.next_server(&first, true);
         assert_eq!(pool.current().await.unwrap().url, "http://b");
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::store::retry::RetryDelays;
 use crate::store::{StoreError, Timeouts};
-use crate::{Moment, spoken};
+use crate::{Moment, format_duration};
 
 /// The attempts of one request.
 pub(crate) struct RequestAttempts {
@@ -26,12 +26,12 @@ pub(crate) struct RequestAttempts {
 
 impl RequestAttempts {
     /// Boxed to keep the callers' futures small.
-    pub fn new(patience: Timeouts) -> Box<Self> {
+    pub fn new(time_limit: Timeouts) -> Box<Self> {
         let begun = Moment::now();
         Box::new(Self {
             begun,
-            end: begun + patience.total,
-            each: patience.each,
+            end: begun + time_limit.total,
+            each: time_limit.each,
             pauses: RetryDelays::new(Duration::from_millis(50), Duration::from_millis(800)),
             failures: 0,
             pause: None,
@@ -55,7 +55,12 @@ impl RequestAttempts {
         if left.is_zero() {
             return None;
         }
-        Some(self.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT)).max(Duration::from_millis(20)).min(left))
+        Some(
+            self.each
+                .unwrap_or((left / 2).min(Timeouts::ATTEMPT_TIMEOUT))
+                .max(Duration::from_millis(20))
+                .min(left),
+        )
     }
 
     /// Records a failed attempt. After all `servers` have failed, there is a pause.
@@ -81,16 +86,16 @@ impl RequestAttempts {
     }
 
     /// Adds the total waiting time to the text.
-    pub fn timed(&self, silence: &str) -> String {
-        format!("{silence} within {}", spoken(&Moment::now().since(self.begun)))
+    pub fn with_total_time(&self, silence: &str) -> String {
+        format!("{silence} within {}", format_duration(&Moment::now().since(self.begun)))
     }
 
     /// Returns the error after all attempts have failed.
-    pub fn given_up(self) -> StoreError {
+    pub fn final_error(self) -> StoreError {
         let why = match (&self.said, &self.silence) {
             (Some(said), Some(silence)) => format!("{said}; after that, {silence}"),
             (Some(why), None) => why.clone(),
-            (None, Some(silence)) => self.timed(silence),
+            (None, Some(silence)) => self.with_total_time(silence),
             (None, None) => "there was no time to ask".to_owned(),
         };
         self.last.unwrap_or(StoreError::Unreachable(why))
@@ -104,7 +109,7 @@ mod tests {
     #[test]
     fn a_timeout_does_not_hide_an_earlier_error() {
         let attempts = || RequestAttempts::new(Timeouts::once(Duration::from_secs(1)));
-        let why = |attempts: Box<RequestAttempts>| attempts.given_up().to_string();
+        let why = |attempts: Box<RequestAttempts>| attempts.final_error().to_string();
         let silence = "s1 did not answer";
         assert!(why(attempts()).ends_with("there was no time to ask"));
         let mut silent = attempts();

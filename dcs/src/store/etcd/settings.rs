@@ -11,7 +11,7 @@ use config::EtcdConfig;
 use crate::Moment;
 
 /// Interval for reading the member list.
-const READ: Duration = Duration::from_secs(5);
+const MEMBER_LIST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The data that all clients of this process share.
 static SHARED: Mutex<SharedEtcdSettings> =
@@ -55,7 +55,7 @@ pub(crate) fn in_force(config: &EtcdConfig) -> EtcdConfig {
 }
 
 /// A number that increases with every change of settings or members.
-pub(crate) fn news() -> u64 {
+pub(crate) fn generation() -> u64 {
     NEWS.load(Ordering::Acquire)
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn wants_members(cluster: u64) -> bool {
     let now = Moment::now();
     let mut shared = shared();
     let members = shared.members.entry(cluster).or_default();
-    let is_due = now.since(members.asked) >= READ;
+    let is_due = now.since(members.asked) >= MEMBER_LIST_INTERVAL;
     if is_due {
         members.asked = now;
     }
@@ -77,7 +77,7 @@ pub(crate) fn members(cluster: u64) -> Vec<String> {
 }
 
 /// Stores the client URLs of a cluster.
-pub(crate) fn learn_members(cluster: u64, mut urls: Vec<String>) {
+pub(crate) fn set_members(cluster: u64, mut urls: Vec<String>) {
     urls.sort();
     let mut shared = shared();
     let members = shared.members.entry(cluster).or_default();

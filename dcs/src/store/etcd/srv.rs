@@ -14,7 +14,7 @@ use crate::store::StoreError;
 
 const SERVICES: [&str; 4] = ["-client-ssl", "-client", "-ssl", ""];
 /// Timeout for one name server.
-const WAIT: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 const SRV: u16 = 33;
 const INTERNET: u16 = 1;
 /// The answer was too long for UDP. Ask again over TCP.
@@ -66,7 +66,7 @@ fn name_servers(file: &str) -> Vec<SocketAddr> {
 async fn ask_all(servers: &[SocketAddr], name: &str) -> Result<Vec<SrvTarget>, String> {
     let mut why = String::new();
     for server in servers {
-        match tokio::time::timeout(WAIT, ask(*server, name)).await {
+        match tokio::time::timeout(TIMEOUT, ask(*server, name)).await {
             Ok(Ok(targets)) => return Ok(targets),
             Ok(Err(error)) => why = format!("name server {server}: {error}"),
             Err(_) => why = format!("name server {server} did not answer"),

@@ -15,9 +15,9 @@ use crate::store::{StoreError, Timeouts, WatchBatch, WatchEvent};
 use crate::{Moment, Revision};
 
 /// After this time without events, check that the server still answers (F76).
-const QUIET: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of this check.
-const PROBE: Duration = Duration::from_millis(1500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A watch on one etcd server.
 pub(crate) struct EtcdWatch {
@@ -34,9 +34,9 @@ impl EtcdWatch {
         pool: &Arc<EndpointPool>,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<Self, StoreError> {
-        let mut attempts = RequestAttempts::new(patience);
+        let mut attempts = RequestAttempts::new(time_limit);
         while let Some(each) = attempts.next().await {
             let endpoint = match pool.current().await {
                 Ok(endpoint) => endpoint,
@@ -49,17 +49,17 @@ impl EtcdWatch {
             let silent = || ErrorClass::silent(&endpoint.url, true);
             match opened.unwrap_or_else(|_| Err(silent())) {
                 Ok(stream) => {
-                    let doubts = pool.doubts();
+                    let doubts = pool.server_changes();
                     return Ok(Self { pool: Arc::clone(pool), endpoint, stream, doubts, due: None });
                 }
                 Err(outcome) => {
-                    if let Some(error) = pool.judge(&endpoint, outcome, true, &mut attempts) {
+                    if let Some(error) = pool.note_failure(&endpoint, outcome, true, &mut attempts) {
                         return Err(error);
                     }
                 }
             }
         }
-        Err(attempts.given_up())
+        Err(attempts.final_error())
     }
 
     pub async fn next(&mut self) -> Result<WatchBatch, StoreError> {
@@ -69,7 +69,7 @@ impl EtcdWatch {
             }
             // A fixed deadline, because new checks must not extend it.
             let now = Moment::now();
-            let wait = now.until(self.due.unwrap_or(now.in_step(QUIET)));
+            let wait = now.until(self.due.unwrap_or(now.in_step(PROBE_INTERVAL)));
             tokio::select! {
                 biased;
                 message = self.stream.message() => {
@@ -79,7 +79,7 @@ impl EtcdWatch {
                 _ = self.doubts.changed() => self.probe().await?,
                 () = tokio::time::sleep(wait) => {
                     if self.due.is_some() {
-                        self.pool.leave(&self.endpoint, true);
+                        self.pool.next_server(&self.endpoint, true);
                         let url = &self.endpoint.url;
                         return Err(StoreError::Unreachable(format!("the watch on {url} fell silent")));
                     }
@@ -94,7 +94,7 @@ impl EtcdWatch {
         if self.due.is_some() {
             return Ok(());
         }
-        self.due = Some(Moment::now() + PROBE);
+        self.due = Some(Moment::now() + PROBE_TIMEOUT);
         self.stream.request_progress().await.map_err(|error| StoreError::Unreachable(error.to_string()))
     }
 
@@ -107,7 +107,7 @@ impl EtcdWatch {
             Ok(None) => return Err(StoreError::Unreachable("the watch ended".to_owned())),
             Err(error) => {
                 // Close the connection too, because it may also be broken.
-                self.pool.leave(&self.endpoint, true);
+                self.pool.next_server(&self.endpoint, true);
                 return Err(match outcome(&error) {
                     ErrorClass::Final(error) => error,
                     ErrorClass::NotSent(why)

@@ -12,10 +12,10 @@ use crate::store::raft::request::{RaftReply, RaftRequest};
 use crate::store::raft::security::Security;
 use crate::store::retry::RetryDelays;
 use crate::store::{StoreError, Timeouts, WatchBatch};
-use crate::{Moment, spoken};
+use crate::{Moment, format_duration};
 
 /// A watch without messages for this time is broken. Members send one every two seconds.
-const SILENT: Duration = Duration::from_secs(6);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The members of the Raft store, as a client knows them.
 pub(crate) struct RaftClient {
@@ -54,7 +54,7 @@ impl RaftClient {
 
     /// Goes on to the next member after a failure of the one at `address`. Of several requests that fail
     /// at the same time, only the first has an effect.
-    fn turn(&self, address: &str) {
+    fn next_member(&self, address: &str) {
         if self.address() == address {
             self.current.fetch_add(1, Ordering::Relaxed);
         }
@@ -64,15 +64,15 @@ impl RaftClient {
     pub(crate) async fn ask(
         &self,
         request: &RaftRequest,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<RaftReply, StoreError> {
-        let end = Moment::now() + patience.total;
+        let end = Moment::now() + time_limit.total;
         let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(200));
         let (mut told, mut refused) = (None, false);
         loop {
             let address = self.address().to_owned();
             let left = Moment::now().until(end);
-            let each = patience.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT)).min(left);
+            let each = time_limit.each.unwrap_or((left / 2).min(Timeouts::ATTEMPT_TIMEOUT)).min(left);
             let failed = match self.attempt(&address, request, each).await {
                 Attempt::Answered(Err(StoreError::Unknown(_))) if request.is_repeatable() => {
                     format!("{address} did not answer in time")
@@ -81,7 +81,7 @@ impl RaftClient {
                 Attempt::Answered(answer) => {
                     // This member may hang, so the next request asks another one.
                     if matches!(answer, Err(StoreError::Unknown(_))) {
-                        self.turn(&address);
+                        self.next_member(&address);
                     }
                     return answer;
                 }
@@ -109,11 +109,11 @@ impl RaftClient {
                 Attempt::NotSent(why) => format!("{address}: {why}"),
                 Attempt::Lost(why) if request.is_repeatable() => format!("{address}: {why}"),
                 Attempt::Lost(why) => {
-                    self.turn(&address);
+                    self.next_member(&address);
                     return Err(StoreError::Unknown(format!("{address}: {why}")));
                 }
             };
-            self.turn(&address);
+            self.next_member(&address);
             let pause = pauses.next();
             if Moment::now().until(end) <= pause {
                 return Err(StoreError::Unreachable(failed));
@@ -128,26 +128,30 @@ impl RaftClient {
         &self,
         prefix: &str,
         from: i64,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<RemoteWatch, StoreError> {
         let address = self.address().to_owned();
         let opening = async {
             let mut link = self.security.connect(&address, self.hello()?).await?;
             let request = RaftRequest::Watch { prefix: prefix.to_owned(), from };
-            let ask = ControlMessage::Ask { number: 1, request, patience: 0 };
+            let ask = ControlMessage::Ask { number: 1, request, time_limit: 0 };
             link.sender.write(&Frame::Word(ask)).await?;
             Ok::<_, LinkError>(link)
         };
-        let late =
-            || StoreError::Unreachable(format!("{address}: no answer within {}", spoken(&patience.total)));
+        let late = || {
+            StoreError::Unreachable(format!(
+                "{address}: no answer within {}",
+                format_duration(&time_limit.total)
+            ))
+        };
         let standing = async {
             let link = opening.await.map_err(|why| StoreError::Unreachable(format!("{address}: {why}")))?;
             let mut watch = RemoteWatch { link: Some(Box::new(link)) };
             // The first message confirms that the watch is open.
             watch.next().await.map(|_| watch)
         };
-        let opened = tokio::time::timeout(patience.total, standing).await.unwrap_or_else(|_| Err(late()));
-        opened.inspect_err(|_| self.turn(&address))
+        let opened = tokio::time::timeout(time_limit.total, standing).await.unwrap_or_else(|_| Err(late()));
+        opened.inspect_err(|_| self.next_member(&address))
     }
 
     /// Creates the greeting of a client. Member 0 means that it is not a member.
@@ -155,20 +159,20 @@ impl RaftClient {
         Hello::new(0, 0, self.of.clone())
     }
 
-    async fn attempt(&self, address: &str, request: &RaftRequest, patience: Duration) -> Attempt {
+    async fn attempt(&self, address: &str, request: &RaftRequest, time_limit: Duration) -> Attempt {
         let connecting = async { self.security.connect(address, self.hello()?).await };
-        let link = match tokio::time::timeout(patience, connecting).await {
+        let link = match tokio::time::timeout(time_limit, connecting).await {
             Ok(Ok(link)) => link,
             Ok(Err(why)) => return Attempt::NotSent(why),
-            Err(_) => return Attempt::NotSent(LinkError::Silent(patience)),
+            Err(_) => return Attempt::NotSent(LinkError::Silent(time_limit)),
         };
-        exchange(link, request, patience).await
+        exchange(link, request, time_limit).await
     }
 }
 
-async fn exchange(mut link: RaftConnection, request: &RaftRequest, patience: Duration) -> Attempt {
-    let millis = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-    let ask = ControlMessage::Ask { number: 1, request: request.clone(), patience: millis };
+async fn exchange(mut link: RaftConnection, request: &RaftRequest, time_limit: Duration) -> Attempt {
+    let millis = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
+    let ask = ControlMessage::Ask { number: 1, request: request.clone(), time_limit: millis };
     let talking = async {
         link.sender.write(&Frame::Word(ask)).await?;
         loop {
@@ -181,20 +185,20 @@ async fn exchange(mut link: RaftConnection, request: &RaftRequest, patience: Dur
             }
         }
     };
-    let slack = patience + Duration::from_millis(200);
+    let slack = time_limit + Duration::from_millis(200);
     match tokio::time::timeout(slack, talking).await {
         Ok(Ok(attempt)) => attempt,
         Ok(Err::<_, super::frame::FrameError>(error)) => Attempt::Lost(error.to_string()),
-        Err(_) => Attempt::Lost(format!("no answer within {}", spoken(&patience))),
+        Err(_) => Attempt::Lost(format!("no answer within {}", format_duration(&time_limit))),
     }
 }
 
 /// Asks a member for its identity. The caller is itself a member.
-pub(crate) async fn introduce(security: &Security, address: &str, us: Hello) -> Result<RaftReply, String> {
-    let patience = Duration::from_secs(1);
-    let link = tokio::time::timeout(patience, security.connect(address, us)).await;
+pub(crate) async fn ask_identity(security: &Security, address: &str, us: Hello) -> Result<RaftReply, String> {
+    let time_limit = Duration::from_secs(1);
+    let link = tokio::time::timeout(time_limit, security.connect(address, us)).await;
     let link = link.map_err(|_| "no answer within 1 s".to_owned())?.map_err(|why| why.to_string())?;
-    match exchange(link, &RaftRequest::Introduce, patience).await {
+    match exchange(link, &RaftRequest::Introduce, time_limit).await {
         Attempt::Answered(Ok(reply)) => Ok(reply),
         Attempt::Answered(Err(error)) => Err(error.to_string()),
         Attempt::NotSent(why) => Err(why.to_string()),
@@ -203,7 +207,7 @@ pub(crate) async fn introduce(security: &Security, address: &str, us: Hello) -> 
 }
 
 /// Sends a message to a member. The caller is itself a member.
-pub(crate) async fn tell(
+pub(crate) async fn send(
     security: &Security,
     address: &str,
     us: Hello,
@@ -228,7 +232,7 @@ impl RemoteWatch {
         // gets a ping. If this write fails, the read below returns the reason.
         let _ = link.sender.write(&Frame::Ping).await;
         let silent = || StoreError::Unreachable("the watch fell silent".to_owned());
-        let frame = tokio::time::timeout(SILENT, link.receiver.read()).await.map_err(|_| silent())?;
+        let frame = tokio::time::timeout(WATCH_TIMEOUT, link.receiver.read()).await.map_err(|_| silent())?;
         match frame {
             Ok(Frame::Word(ControlMessage::News { news, .. })) => {
                 self.link = Some(link);

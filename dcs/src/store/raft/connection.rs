@@ -19,9 +19,9 @@ use crate::store::raft::{frame, secret};
 /// The protocol version of this program.
 const VERSION: u32 = 2;
 /// Timeout of the handshake.
-pub(crate) const HANDSHAKE: Duration = Duration::from_secs(3);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a write, and of its TCP acknowledgement.
-pub(crate) const STUCK: Duration = Duration::from_secs(2);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Length of a proof in bytes, and the maximum number per side: one for the current and one for the
 /// previous password.
 const PROOF: usize = 32;
@@ -39,7 +39,7 @@ pub(crate) enum LinkError {
          each cert must name its member's host"
     )]
     Certificate(String),
-    #[error("no answer within {}", crate::spoken(.0))]
+    #[error("no answer within {}", crate::format_duration(.0))]
     Silent(Duration),
     #[error("it does not know the password of the embedded store (raft.password), or it is no member")]
     Password,
@@ -74,7 +74,7 @@ pub(crate) enum LinkError {
 impl LinkError {
     /// Returns a certificate error if TLS caused the error. If the other side refused our
     /// certificate, this appears only at the first read.
-    fn judged(self) -> Self {
+    fn certificate_error(self) -> Self {
         let (Self::Io(error) | Self::Frame(FrameError::Io(error))) = &self else { return self };
         match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(complaint) => Self::Certificate(complaint.to_string()),
@@ -155,7 +155,7 @@ impl FrameWriter {
         let bytes = frame.encode();
         let writing = frame::write(&mut self.stream, &mut self.seals, &bytes);
         let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "a write took too long");
-        tokio::time::timeout(STUCK, writing).await.map_err(|_| late())?
+        tokio::time::timeout(WRITE_TIMEOUT, writing).await.map_err(|_| late())?
     }
 }
 
@@ -175,7 +175,7 @@ impl Security {
                     Box::new(connector.connect(name, tcp).await?)
                 }
             };
-            let mut link = self.shake(stream, us, true).await?;
+            let mut link = self.handshake(stream, us, true).await?;
             match link.receiver.read().await? {
                 Frame::Word(ControlMessage::Welcome) => Ok(link),
                 Frame::Word(ControlMessage::Refuse(why)) => Err(LinkError::Refused(why)),
@@ -185,8 +185,8 @@ impl Security {
                 }
             }
         };
-        let connected = tokio::time::timeout(HANDSHAKE, connecting).await;
-        connected.map_err(|_| LinkError::Silent(HANDSHAKE))?.map_err(LinkError::judged)
+        let connected = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await;
+        connected.map_err(|_| LinkError::Silent(HANDSHAKE_TIMEOUT))?.map_err(LinkError::certificate_error)
     }
 
     /// Accepts an incoming connection. The caller must then send [`ControlMessage::Welcome`] or
@@ -198,16 +198,16 @@ impl Security {
                 None => Box::new(tcp),
                 Some((_, acceptor)) => Box::new(acceptor.accept(tcp).await?),
             };
-            self.shake(stream, us, false).await
+            self.handshake(stream, us, false).await
         };
-        let accepted = tokio::time::timeout(HANDSHAKE, accepting).await;
-        accepted.map_err(|_| LinkError::Silent(HANDSHAKE))?.map_err(LinkError::judged)
+        let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await;
+        accepted.map_err(|_| LinkError::Silent(HANDSHAKE_TIMEOUT))?.map_err(LinkError::certificate_error)
     }
 
     /// Exchanges greetings. With a password, first the connecting side proves that it knows it,
     /// then the other. Proofs and keys depend on both greetings, so they cannot be used for another
     /// connection.
-    async fn shake(
+    async fn handshake(
         &self,
         mut stream: Box<dyn ByteStream>,
         us: Hello,
@@ -236,8 +236,8 @@ impl Security {
             let greetings = if first { [&*ours, &theirs] } else { [&*theirs, &ours] };
             let keys = self.keys(cluster).into_iter();
             let keys = keys.map(|long| (ConnectionKeys::new(&long, &shared, greetings), long)).collect();
-            let (keys, long) = prove(&mut stream, keys, first).await?;
-            self.learn(cluster);
+            let (keys, long) = authenticate(&mut stream, keys, first).await?;
+            self.set_cluster(cluster);
             (reads, writes) =
                 (FrameCipher::with(keys.direction(!first)), FrameCipher::with(keys.direction(first)));
             proved = Some(long);
@@ -268,7 +268,7 @@ fn common<'a>(connects: &str, listens: &'a str) -> Result<&'a str, LinkError> {
 
 /// Each side proves that it knows a password of the other. Returns the keys of the newest common
 /// password.
-async fn prove(
+async fn authenticate(
     stream: &mut Box<dyn ByteStream>,
     keys: Vec<(ConnectionKeys, ClusterKey)>,
     first: bool,
@@ -304,7 +304,7 @@ impl Hello {
     }
 
     /// Adds the node's name.
-    pub fn called(self, name: &str) -> Self {
+    pub fn with_name(self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self }
     }
 
@@ -323,7 +323,7 @@ impl Hello {
 /// Sends small frames without delay, and detects peers that no longer answer.
 fn prepare(tcp: &TcpStream) -> std::io::Result<()> {
     tcp.set_nodelay(true)?;
-    let stuck = u32::try_from(STUCK.as_millis()).unwrap_or(u32::MAX);
+    let stuck = u32::try_from(WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(tcp, stuck)?;
     Ok(())
 }

@@ -31,7 +31,7 @@ fn written(dir: &Path) -> RaftLog {
         (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (index, 2);
         snapshot
     };
-    log.found(MemberIdentity { member: 7, cluster: 9, founders }, snapshot(1)).unwrap();
+    log.create_store(MemberIdentity { member: 7, cluster: 9, founders }, snapshot(1)).unwrap();
     for index in 2..40 {
         let hard = HardState { term: 2, vote: 7, commit: index - 1 };
         log.save(None, &[entry(index)], Some(&hard)).unwrap();

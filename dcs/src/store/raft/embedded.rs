@@ -32,7 +32,7 @@ const INPUTS: usize = 8192;
 /// Maximum number of membership changes that wait to be logged.
 const CHANGES: usize = 64;
 /// Timeout for the requests of an operator.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A member of the Raft store in this process. All clones are the same member. It stops at
 /// [`EmbeddedMember::stop`] or when the last clone is dropped. Then requests return
@@ -136,7 +136,7 @@ impl EmbeddedMember {
                 }
             };
             let running = std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(member)));
-            ring.set_presence(Presence::Ended);
+            ring.set_reachable(Presence::Ended);
             let why = match running {
                 Ok(Ok(())) => "it was stopped".to_owned(),
                 Ok(Err(error)) => error.to_string(),
@@ -207,7 +207,7 @@ impl EmbeddedMember {
     /// the Raft leader.
     #[must_use]
     pub fn silent_voters(&self) -> usize {
-        self.0.transport.missed()
+        self.0.transport.silent_voters()
     }
 
     /// Transfers the Raft leadership to another member, before this one is stopped.
@@ -243,12 +243,12 @@ impl EmbeddedMember {
     /// The same as for [`crate::Dcs`].
     pub async fn revoke(&self, lease: i64) -> Result<(), StoreError> {
         let what = RaftAction::Revoke { lease, generation: None };
-        self.ask(RaftRequest::Run(what), PATIENCE).await.map(drop)
+        self.ask(RaftRequest::Run(what), TIMEOUT).await.map(drop)
     }
 
     async fn write(&self, write: Write) -> Result<(), StoreError> {
         let txn = Txn { then: vec![write], ..Txn::default() };
-        self.ask(RaftRequest::Run(RaftAction::Commit(txn)), PATIENCE).await.map(drop)
+        self.ask(RaftRequest::Run(RaftAction::Commit(txn)), TIMEOUT).await.map(drop)
     }
 
     /// Deletes all stored events, so that watchers must read all records again. For tests.
@@ -259,12 +259,12 @@ impl EmbeddedMember {
     pub(crate) async fn ask(
         &self,
         request: RaftRequest,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<RaftReply, StoreError> {
         if self.0.ended.borrow().is_some() {
             return Err(StoreError::Unreachable("this member of the embedded store has ended".to_owned()));
         }
-        server::ask(&self.0.transport, request, None, patience).await
+        server::ask(&self.0.transport, request, None, time_limit).await
     }
 
     pub(crate) fn watch(&self, prefix: &str, from: i64) -> Result<RaftWatch, StoreError> {
@@ -322,11 +322,11 @@ async fn serve(
     }
     tasks.spawn(peer::keep_all(Arc::clone(&transport)));
     tasks.spawn(join::find(Arc::clone(&transport), others, not_alone));
-    drive(transport, log, timing, inputs).await
+    run_node(transport, log, timing, inputs).await
 }
 
 /// Runs the Raft node. Waits until this member belongs to a store.
-async fn drive(
+async fn run_node(
     transport: Arc<Transport>,
     mut log: RaftLog,
     timing: Timing,
@@ -371,7 +371,7 @@ fn form(
         (meta.index, meta.term) = (1, 1);
         let voters: Vec<u64> = founders.keys().copied().collect();
         meta.set_conf_state(ConfState::from((voters, Vec::new())));
-        log.found(identity, snapshot)?;
+        log.create_store(identity, snapshot)?;
         let names: Vec<&str> = founders.values().map(String::as_str).collect();
         tracing::info!("the embedded store {cluster:x} is founded by {}", names.join(", "));
     } else {

@@ -13,7 +13,7 @@ use crate::store::{StoreError, WatchBatch, WatchEvent};
 const KEPT: usize = 4096;
 
 /// If a member has had no leader for this time, its watchers get an error.
-pub(crate) const LOST: Duration = Duration::from_secs(2);
+pub(crate) const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 struct RecentEvents {
@@ -79,7 +79,7 @@ impl EventLog {
     }
 
     /// Sets whether the store is reachable, and notifies the watchers.
-    pub fn set_presence(&self, presence: Presence) {
+    pub fn set_reachable(&self, presence: Presence) {
         self.changed
             .send_if_modified(|old| *old != Presence::Ended && std::mem::replace(old, presence) != presence);
     }

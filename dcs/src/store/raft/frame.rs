@@ -49,8 +49,13 @@ pub(crate) enum ControlMessage {
     /// The command was not proposed. `refused` has the reason; `None` if the receiver is not the
     /// leader.
     Turned { id: CommandId, refused: Option<String> },
-    /// A request. `patience` is its timeout in milliseconds.
-    Ask { number: u64, request: RaftRequest, patience: u64 },
+    /// A request. `time_limit` is its timeout in milliseconds.
+    Ask {
+        number: u64,
+        request: RaftRequest,
+        #[serde(rename = "patience")]
+        time_limit: u64,
+    },
     /// The answer to a request.
     Answer { number: u64, answer: Result<RaftReply, StoreError> },
     /// Events of a watch. An error ends the watch.

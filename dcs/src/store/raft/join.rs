@@ -17,13 +17,13 @@ use crate::store::raft::request::{Introduction, RaftReply};
 use crate::store::raft::transport::{RaftInput, Transport};
 
 /// Pause between the questions to the other members.
-const PACE: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Interval for repeating the same log message.
-const SAY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a member without configured others waits for members of its store. They try to connect
 /// several times per second.
-const ALONE: Duration = Duration::from_secs(1);
+const SINGLE_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
 /// What to do after the answers of the other members.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
     let partners: BTreeSet<String> = partners.into_iter().collect();
     let mut said: BTreeMap<String, Moment> = BTreeMap::new();
     if partners.is_empty() && transport.introduction.borrow().cluster == 0 {
-        tokio::time::sleep(ALONE).await;
+        tokio::time::sleep(SINGLE_MEMBER_WAIT).await;
     }
     loop {
         let us = transport.introduction.borrow().clone();
@@ -50,7 +50,7 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         let waits = if us.cluster == 0 {
             let finding = match &not_alone {
                 Some(why) if answers.is_empty() => JoinDecision::Wait(why.clone()),
-                _ => judge(&us, &transport.address, &answers),
+                _ => evaluate(&us, &transport.address, &answers),
             };
             match finding {
                 JoinDecision::Formed { cluster, founders } => {
@@ -64,7 +64,7 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
                     let mut formed = transport.introduction.subscribe();
                     if transport.inputs.try_send(RaftInput::Formed { cluster, founders }).is_ok() {
                         let forming = formed.wait_for(|us| us.cluster != 0);
-                        let _ = tokio::time::timeout(SAY, forming).await;
+                        let _ = tokio::time::timeout(LOG_INTERVAL, forming).await;
                         continue;
                     }
                     "this member is busy".to_owned()
@@ -77,12 +77,12 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         transport.set_awaited(&waits);
         let now = Moment::now();
         // Keep several messages, because an unreachable member can cause different errors in turn.
-        said.retain(|_, when| now.since(*when) < SAY);
+        said.retain(|_, when| now.since(*when) < LOG_INTERVAL);
         said.entry(waits).or_insert_with_key(|waits| {
             tracing::warn!("the embedded store is not there yet: {waits}");
             now
         });
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -96,7 +96,7 @@ async fn ask_all(transport: &Arc<Transport>, others: &BTreeSet<String>) -> Intro
             let hello = transport.hello().map_err(|error| error.to_string());
             let answer = match hello {
                 _ if transport.is_cut(&address) => Err("cut off by a test".to_owned()),
-                Ok(hello) => client::introduce(&transport.security(), &address, hello).await,
+                Ok(hello) => client::ask_identity(&transport.security(), &address, hello).await,
                 Err(why) => Err(why),
             };
             let answer = answer.and_then(|reply| match reply {
@@ -118,7 +118,7 @@ async fn ask_all(transport: &Arc<Transport>, others: &BTreeSet<String>) -> Intro
 /// All members with the same answers create the same store ID. If two members see different
 /// answers, they create different IDs. Only one can get a quorum, because each member joins only
 /// one store.
-fn judge(us: &Introduction, address: &str, answers: &Introductions) -> JoinDecision {
+fn evaluate(us: &Introduction, address: &str, answers: &Introductions) -> JoinDecision {
     let mut stores = answers.values().flatten().filter(|them| them.cluster != 0);
     if let Some(store) = stores.next() {
         if let Some(other) = stores.find(|other| other.cluster != store.cluster) {
@@ -181,7 +181,7 @@ async fn ask_to_join(transport: &Arc<Transport>, cluster: u64, answers: &Introdu
         }
         let Ok(hello) = transport.hello() else { continue };
         let word = ControlMessage::Join { member: transport.member, address: transport.address.clone() };
-        if them.cluster == cluster && client::tell(&transport.security(), address, hello, word).await.is_ok()
+        if them.cluster == cluster && client::send(&transport.security(), address, hello, word).await.is_ok()
         {
             asked += 1;
         }
@@ -223,34 +223,35 @@ mod tests {
 
     #[test]
     fn all_members_create_the_same_store() {
-        let one = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(intro(3, 0)))]));
-        let other = judge(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(2, 0)))]));
+        let one = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(intro(3, 0)))]));
+        let other = evaluate(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(2, 0)))]));
         assert_eq!(one, other);
         let JoinDecision::Formed { cluster, founders } = one else { panic!("{one:?}") };
         assert!(cluster != 0 && founders.len() == 3);
         // Another member ID results in another store.
-        let changed = judge(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(4, 0)))]));
+        let changed =
+            evaluate(&intro(3, 0), "c", &answers(&[("a", Ok(intro(1, 0))), ("b", Ok(intro(4, 0)))]));
         assert!(matches!(changed, JoinDecision::Formed { cluster: new, .. } if new != cluster));
     }
 
     #[test]
     fn no_store_is_created_while_a_member_is_missing() {
-        let missing = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Err("refused"))]));
+        let missing = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Err("refused"))]));
         assert!(matches!(missing, JoinDecision::Wait(why) if why.contains("c (refused)")));
         let mut other = intro(3, 0);
         other.list.pop();
-        let lists = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(other))]));
+        let lists = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 0))), ("c", Ok(other))]));
         assert!(matches!(lists, JoinDecision::Wait(why) if why.contains("different members")));
-        let copied = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(1, 0))), ("c", Ok(intro(3, 0)))]));
+        let copied = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(1, 0))), ("c", Ok(intro(3, 0)))]));
         assert!(matches!(copied, JoinDecision::Wait(why) if why.contains("copy")));
     }
 
     #[test]
     fn a_store_that_exists_is_joined() {
-        let found = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Err("refused"))]));
+        let found = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Err("refused"))]));
         assert!(matches!(found, JoinDecision::Formed { cluster: 7, .. }));
         // F93
-        let two = judge(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Ok(intro(3, 8)))]));
+        let two = evaluate(&intro(1, 0), "a", &answers(&[("b", Ok(intro(2, 7))), ("c", Ok(intro(3, 8)))]));
         assert!(matches!(two, JoinDecision::Wait(why) if why.contains("two stores")));
     }
 }

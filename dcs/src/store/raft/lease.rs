@@ -9,7 +9,7 @@ use crate::Moment;
 use crate::store::raft::state_machine::StateMachine;
 
 /// Time after which a proposal is repeated.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The row of this ID has the value of [`Renewals::unknown`]. No lease has this ID.
 const EVERY_LEASE: i64 = 0;
 
@@ -82,13 +82,13 @@ impl Renewals {
     }
 
     /// Begins a leadership. What this member proposed in an earlier one was applied or is lost.
-    pub fn lead(&mut self) {
+    pub fn begin_leadership(&mut self) {
         self.ending.clear();
     }
 
     /// Returns the expired leases with their generation, each at most once a second.
     pub fn expired(&mut self, machine: &StateMachine, now: Moment) -> Vec<(i64, u64)> {
-        let all = machine.leases().filter(|(lease, _, ttl)| self.left(*lease, *ttl, now).is_zero());
+        let all = machine.leases().filter(|(lease, _, ttl)| self.time_left(*lease, *ttl, now).is_zero());
         let expired: Vec<(i64, u64)> = all.map(|(lease, generation, _)| (lease, generation)).collect();
         self.ending.extend(expired.iter().map(|(lease, _)| (*lease, now)));
         expired
@@ -96,14 +96,14 @@ impl Renewals {
 
     /// Returns when [`Renewals::expired`] has the next lease, if none is renewed until then.
     pub fn next_end(&self, machine: &StateMachine, now: Moment) -> Option<Duration> {
-        machine.leases().map(|(lease, _, ttl)| self.left(lease, ttl, now)).min()
+        machine.leases().map(|(lease, _, ttl)| self.time_left(lease, ttl, now)).min()
     }
 
     /// How long a lease still lasts, or until its end is proposed again. `ttl` is in milliseconds.
-    fn left(&self, lease: i64, ttl: u64, now: Moment) -> Duration {
+    fn time_left(&self, lease: i64, ttl: u64, now: Moment) -> Duration {
         let last = self.last.get(&lease).map_or(self.unknown, |last| self.unknown.max(*last));
         let end = last + Duration::from_millis(ttl);
-        now.until(self.ending.get(&lease).map_or(end, |asked| *asked + AGAIN))
+        now.until(self.ending.get(&lease).map_or(end, |asked| *asked + RETRY_DELAY))
     }
 
     /// Adds the table of all renewals to a vote, and to a heartbeat that a majority must answer.
@@ -120,7 +120,7 @@ impl Renewals {
     }
 
     /// Reads the table that another member has added to its message.
-    pub fn learn(&mut self, message: &Message, now: impl FnOnce() -> Moment) {
+    pub fn read_table(&mut self, message: &Message, now: impl FnOnce() -> Moment) {
         match (message.get_msg_type(), message.entries.first()) {
             (MessageType::MsgHeartbeat | MessageType::MsgRequestVoteResponse, Some(table)) => {
                 self.merge(&table.data, now());
@@ -182,7 +182,7 @@ mod tests {
     fn tell(members: &mut [Renewals; 3], from: usize, to: usize, kind: MessageType, now: u64, delay: u64) {
         let mut message = Message { msg_type: kind as i32, context: vec![1], ..Message::default() };
         members[from].attach(&mut message, || at(now));
-        members[to].learn(&message, || at(now + delay));
+        members[to].read_table(&message, || at(now + delay));
     }
 
     /// After an election, a lease ends as early as before: only a restart extends it.
@@ -201,11 +201,11 @@ mod tests {
         );
         // From now on it is too late for a renewal, until another leadership begins.
         assert!(!new.renew(&[LEASE], at(30)));
-        new.lead();
+        new.begin_leadership();
         assert!(new.renew(&[LEASE], at(30)));
         // The vote of an older version has no table.
         let kind = MessageType::MsgRequestVoteResponse as i32;
-        new.learn(&Message { msg_type: kind, ..Message::default() }, || at(35));
+        new.read_table(&Message { msg_type: kind, ..Message::default() }, || at(35));
         assert_eq!(new.next_end(&machine, at(40)), Some(Duration::from_secs(5)));
         // A member that was restarted does not know if the lease was renewed before.
         new = Renewals::start(at(50));
@@ -264,7 +264,7 @@ mod tests {
                     if votes_have_tables {
                         tell(&mut members, voter, leader, MessageType::MsgRequestVoteResponse, now, 0);
                     }
-                    members[leader].lead();
+                    members[leader].begin_leadership();
                 }
                 LeaseTestStep::Renew { leader, heard, delay } => {
                     let Some(term) = leads[leader] else { continue };

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::raft::checksum;
 use crate::store::raft::log_file::{
-    CONDEMNED, COUNT, FILE, LOG, builder, commit, counted, create, open_count, owner_only, place, private,
-    put,
+    CONDEMNED, COUNT, FILE, LOG, builder, commit, create, open_count, owner_only, place, private, put,
+    read_commit_count,
 };
 use crate::store::raft::read_log::StoredLog;
 
@@ -129,7 +129,7 @@ impl RaftLog {
         let count = count.map_err(|error| LogError::Directory { dir: dir.to_owned(), error })?;
         let found = StoredLog::read(&db).map_err(&damaged)?;
         let identity = found.identity.ok_or_else(|| damaged("it has no identity".to_owned()))?;
-        if let Some(confirmed) = counted(&count).filter(|confirmed| *confirmed > found.commits) {
+        if let Some(confirmed) = read_commit_count(&count).filter(|confirmed| *confirmed > found.commits) {
             let lost = confirmed - found.commits;
             return Err(damaged(format!("the last {lost} of {confirmed} commits are missing")));
         }
@@ -175,7 +175,7 @@ impl RaftLog {
     }
 
     /// Creates a store: writes identity, first snapshot and vote in one transaction.
-    pub fn found(&mut self, identity: MemberIdentity, snapshot: Snapshot) -> Result<(), LogError> {
+    pub fn create_store(&mut self, identity: MemberIdentity, snapshot: Snapshot) -> Result<(), LogError> {
         let text = serde_json::to_vec(&identity).unwrap_or_default();
         let first = snapshot.get_metadata().index;
         let hard = HardState { term: snapshot.get_metadata().term, vote: 0, commit: first };

@@ -69,7 +69,7 @@ pub(crate) fn create(dir: &Path, member: u64) -> Result<(), LogError> {
 }
 
 /// Reads the number of confirmed commits, if its checksum is valid.
-pub(crate) fn counted(count: &File) -> Option<u64> {
+pub(crate) fn read_commit_count(count: &File) -> Option<u64> {
     let mut sealed = [0; 16];
     count.read_exact_at(&mut sealed, 0).ok()?;
     number(checksum::open(COUNT, &sealed).ok()?)

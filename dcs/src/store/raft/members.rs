@@ -14,11 +14,11 @@ use crate::store::raft::node::{CommandRefusal, RaftNode, RaftNodeError};
 /// How many entries a learner may be behind when it becomes a voter.
 const BEHIND: u64 = 16;
 /// After this time without contact, a voter can be replaced by a new member with the same name.
-const REPLACED: Duration = Duration::from_secs(5);
+const REPLACE_AFTER: Duration = Duration::from_secs(5);
 /// After this time without contact, a warning is logged.
-const MISSED: Duration = Duration::from_secs(60);
+const WARN_AFTER: Duration = Duration::from_secs(60);
 /// How long a request to remove a member is remembered.
-const FORGET: Duration = Duration::from_secs(60);
+const REMOVAL_MEMORY: Duration = Duration::from_secs(60);
 
 /// The message for a member that was removed.
 pub(crate) const REMOVED: &str = "this member was removed from the embedded store; to let it come back, stop it, move its data_dir \
@@ -31,15 +31,15 @@ impl RaftNode {
     }
 
     /// Runs at every tick of the leader: proposes the next necessary membership change.
-    pub fn tend(&mut self, now: Moment) -> Result<(), RaftNodeError> {
-        self.tell_missed(now);
+    pub fn maintain_members(&mut self, now: Moment) -> Result<(), RaftNodeError> {
+        self.warn_about_silent_voters(now);
         if self.raw.raft.has_pending_conf() {
             return Ok(());
         }
         let what = self
-            .moving()
-            .or_else(|| self.naming())
-            .or_else(|| self.renewing())
+            .address_change()
+            .or_else(|| self.name_change())
+            .or_else(|| self.renewal_mode_change())
             .or_else(|| self.promotion(now))
             .or_else(|| self.admission());
         if what.is_none() {
@@ -57,7 +57,7 @@ impl RaftNode {
             self.membership.wanted = Some(command.clone());
             if let Some(CommandRefusal(Some(why))) = self.propose(&command)? {
                 let text = format!("the embedded store's members stay as they are: {why}");
-                if let Some(line) = self.membership.log_limit.news(&text, now) {
+                if let Some(line) = self.membership.log_limit.line_to_log(&text, now) {
                     tracing::warn!("{line}");
                 }
             }
@@ -67,10 +67,11 @@ impl RaftNode {
 
     /// Logs how to remove voters that have been unreachable for long, because they still count for
     /// the quorum.
-    fn tell_missed(&mut self, now: Moment) {
-        let missed = |id: &&u64| self.silence(**id, now) >= MISSED;
-        let missed: Vec<String> = self.conf.voters.iter().filter(missed).map(|id| self.called(*id)).collect();
-        self.transport.set_missed(missed.len());
+    fn warn_about_silent_voters(&mut self, now: Moment) {
+        let missed = |id: &&u64| self.silence(**id, now) >= WARN_AFTER;
+        let missed: Vec<String> =
+            self.conf.voters.iter().filter(missed).map(|id| self.describe(*id)).collect();
+        self.transport.set_silent_voters(missed.len());
         for member in missed {
             let voters = self.conf.voters.len();
             let text = format!(
@@ -78,14 +79,14 @@ impl RaftNode {
                  {voters} voters are needed. Start it, or if it is gone for good, run matriarchctl store remove",
                 voters / 2 + 1
             );
-            if let Some(line) = self.membership.log_limit.news(&text, now) {
+            if let Some(line) = self.membership.log_limit.line_to_log(&text, now) {
                 tracing::warn!("{line}");
             }
         }
     }
 
     /// Returns a member's address, and its name if it has one.
-    fn called(&self, id: u64) -> String {
+    fn describe(&self, id: u64) -> String {
         let address = self.machine.members.get(&id).cloned().unwrap_or_else(|| format!("{id:x}"));
         match self.machine.names.get(&id) {
             Some(name) => format!("{address} ({name})"),
@@ -99,9 +100,9 @@ impl RaftNode {
         let (act, member) = match &command.what {
             RaftAction::Admit { address } => (MemberAction::Admitted, address.clone()),
             RaftAction::Learn { address, .. } => (MemberAction::Joined, address.clone()),
-            RaftAction::Promote { member } => (MemberAction::Votes, self.called(*member)),
+            RaftAction::Promote { member } => (MemberAction::Votes, self.describe(*member)),
             RaftAction::Expel { member, .. } => {
-                (MemberAction::Removed, self.called(self.machine.member(member)?))
+                (MemberAction::Removed, self.describe(self.machine.member(member)?))
             }
             RaftAction::Commit(_)
             | RaftAction::Grant { .. }
@@ -119,14 +120,14 @@ impl RaftNode {
 
     /// Proposes to record the new address of this member if it is the only one. Otherwise members that
     /// are added later could not reach it.
-    fn moving(&self) -> Option<RaftAction> {
+    fn address_change(&self) -> Option<RaftAction> {
         let (member, address) = (self.transport.member, &self.transport.address);
         let is_old = self.machine.members.len() == 1 && self.machine.members.get(&member)? != address;
         is_old.then(|| RaftAction::Move { member, address: address.clone() })
     }
 
     /// Proposes to record a member's new name.
-    fn naming(&self) -> Option<RaftAction> {
+    fn name_change(&self) -> Option<RaftAction> {
         let known = &self.machine;
         let told = self.transport.names().into_iter();
         let mut new =
@@ -135,7 +136,7 @@ impl RaftNode {
     }
 
     /// Proposes to keep renewals in memory, once no member has an older version.
-    fn renewing(&self) -> Option<RaftAction> {
+    fn renewal_mode_change(&self) -> Option<RaftAction> {
         let can = |id: &u64| *id == self.transport.member || self.transport.renews_in_memory(*id);
         let is_new = !self.machine.renews_in_memory && self.machine.members.keys().all(can);
         is_new.then_some(RaftAction::RenewInMemory)
@@ -148,7 +149,8 @@ impl RaftNode {
         let committed = self.raw.raft.raft_log.committed;
         let is_level = |id: &u64| {
             let progress = self.raw.raft.prs().get(*id);
-            self.is_heard(*id, now) && progress.is_some_and(|progress| progress.matched + BEHIND >= committed)
+            self.is_active(*id, now)
+                && progress.is_some_and(|progress| progress.matched + BEHIND >= committed)
         };
         let learner = *self.conf.learners.iter().find(|id| is_level(id))?;
         // A member that has just failed was heard a moment ago, so ask if it is heard from now on.
@@ -163,7 +165,7 @@ impl RaftNode {
             others().map(|(id, _)| *id).find(|id| is_namesake(id) && !self.is_heard_since(*id, since));
         match former.or(moved) {
             // Wait a moment, because the old member may come back.
-            Some(id) if former.is_none() && self.silence(id, now) < REPLACED => None,
+            Some(id) if former.is_none() && self.silence(id, now) < REPLACE_AFTER => None,
             Some(id) => Some(RaftAction::Expel { member: id.to_string(), force: false }),
             None => Some(RaftAction::Promote { member: learner }),
         }
@@ -176,7 +178,7 @@ impl RaftNode {
             || self.machine.members.values().any(|known| *known == address);
         // If the old member at this address still answers, refuse the new one.
         let former = self.machine.members.iter().find(|(_, known)| **known == address);
-        let alive = former.is_some_and(|(id, _)| self.is_heard(*id, Moment::now()));
+        let alive = former.is_some_and(|(id, _)| self.is_active(*id, Moment::now()));
         if is_member || !may || alive || self.machine.removed.contains(&member) {
             return None;
         }
@@ -189,19 +191,19 @@ impl RaftNode {
             RaftAction::Learn { member, .. } => (ConfChangeType::AddLearnerNode, *member),
             RaftAction::Promote { member } => (ConfChangeType::AddNode, *member),
             RaftAction::Expel { member, force } => {
-                let Some(id) = self.meant(member) else {
+                let Some(id) = self.find_member(member) else {
                     return Ok(Some(CommandRefusal(Some(format!(
                         "no member of the embedded store is called {member}"
                     )))));
                 };
-                if let Some(turned) = self.keep(command.id, id, *force) {
+                if let Some(turned) = self.why_not_removable(command.id, id, *force) {
                     return Ok(Some(turned));
                 }
                 (ConfChangeType::RemoveNode, id)
             }
             _ => return Ok(Some(CommandRefusal(None))),
         };
-        if !self.serves() || self.raw.raft.has_pending_conf() {
+        if !self.is_ready_leader() || self.raw.raft.has_pending_conf() {
             return Ok(Some(CommandRefusal(None)));
         }
         let mut single = ConfChangeSingle::default();
@@ -226,24 +228,24 @@ impl RaftNode {
 
     /// Returns the member with this ID or address. After the loss of a disk, the old and the new member
     /// have the same address until the new one votes. Then this returns the old one: the silent voter.
-    pub fn meant(&self, named: &str) -> Option<u64> {
+    pub fn find_member(&self, named: &str) -> Option<u64> {
         let now = Moment::now();
         let is_meant = |(id, address): &(&u64, &String)| *address == named || id.to_string() == named;
         let found = self.machine.members.iter().filter(is_meant).map(|(id, _)| *id);
-        found.min_by_key(|id| (!self.conf.voters.contains(id), self.is_heard(*id, now)))
+        found.min_by_key(|id| (!self.conf.voters.contains(id), self.is_active(*id, now)))
     }
 
     /// Returns why a member cannot be removed now, or not at all.
-    fn keep(&mut self, asked: CommandId, leaving: u64, force: bool) -> Option<CommandRefusal> {
+    fn why_not_removable(&mut self, asked: CommandId, leaving: u64, force: bool) -> Option<CommandRefusal> {
         let now = Moment::now();
         if !self.conf.voters.contains(&leaving) {
             return None;
         }
         // Wait for new messages from all members, because one may have failed just before the
         // request.
-        self.membership.leaving.retain(|_, since| now.since(*since) < FORGET);
+        self.membership.leaving.retain(|_, since| now.since(*since) < REMOVAL_MEMORY);
         let since = *self.membership.leaving.entry(asked).or_insert(now);
-        if now.since(since) < self.election() && !force {
+        if now.since(since) < self.max_election_timeout() && !force {
             return Some(CommandRefusal(None));
         }
         let rest: Vec<u64> = self.conf.voters.iter().copied().filter(|id| *id != leaving).collect();
@@ -272,12 +274,12 @@ impl RaftNode {
     /// If this member is the Raft leader, transfers the leadership to a reachable voter. Otherwise
     /// its shutdown would leave the store without a leader for an election timeout.
     pub fn transfer_leadership(&mut self) {
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         let now = Moment::now();
         let others = self.conf.voters.iter().copied().filter(|id| *id != self.transport.member);
-        let there = others.filter(|id| self.is_heard(*id, now)).collect();
+        let there = others.filter(|id| self.is_active(*id, now)).collect();
         self.transfer_leader_to(there);
     }
 

@@ -65,7 +65,7 @@ use crate::store::{Committed, LeaseGrant, Store, StoreError, StoreSnapshot, Time
 pub const RAFT_CLOCK: u64 = 200;
 
 /// The shortest lease. A shorter one would expire during an election.
-const SHORTEST: Duration = Duration::from_secs(1);
+const MIN_TTL: Duration = Duration::from_secs(1);
 
 /// Access to the Raft store, through a member in this process or over the network.
 pub(crate) enum RaftStore {
@@ -89,11 +89,11 @@ impl RaftStore {
         Ok(Self::Remote(Box::new(RaftClient::new(config)?)))
     }
 
-    async fn ask(&self, request: RaftRequest, patience: Timeouts) -> Result<RaftReply, StoreError> {
+    async fn ask(&self, request: RaftRequest, time_limit: Timeouts) -> Result<RaftReply, StoreError> {
         let changes_nothing = request.is_repeatable();
         let done = match self {
-            Self::Local(member) => member.ask(request, patience.total).await,
-            Self::Remote(remote) => Box::pin(remote.ask(&request, patience)).await,
+            Self::Local(member) => member.ask(request, time_limit.total).await,
+            Self::Remote(remote) => Box::pin(remote.ask(&request, time_limit)).await,
         };
         // A read cannot have changed anything, so its result is never unknown.
         done.map_err(|error| match error {
@@ -102,87 +102,94 @@ impl RaftStore {
         })
     }
 
-    async fn run(&self, what: RaftAction, patience: Timeouts) -> Result<(), StoreError> {
-        match self.ask(RaftRequest::Run(what), patience).await? {
+    async fn run(&self, what: RaftAction, time_limit: Timeouts) -> Result<(), StoreError> {
+        match self.ask(RaftRequest::Run(what), time_limit).await? {
             RaftReply::Done => Ok(()),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    pub async fn members(&self, patience: Timeouts) -> Result<Vec<StoreMember>, StoreError> {
-        match self.ask(RaftRequest::Members, patience).await? {
+    pub async fn members(&self, time_limit: Timeouts) -> Result<Vec<StoreMember>, StoreError> {
+        match self.ask(RaftRequest::Members, time_limit).await? {
             RaftReply::Members(members) => Ok(members),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    pub async fn admit(&self, address: &str, patience: Timeouts) -> Result<(), StoreError> {
-        self.run(RaftAction::Admit { address: address.to_owned() }, patience).await
+    pub async fn add_member(&self, address: &str, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.run(RaftAction::Admit { address: address.to_owned() }, time_limit).await
     }
 
-    pub async fn expel(&self, member: &str, force: bool, patience: Timeouts) -> Result<(), StoreError> {
-        self.run(RaftAction::Expel { member: member.to_owned(), force }, patience).await
+    pub async fn remove_member(
+        &self,
+        member: &str,
+        force: bool,
+        time_limit: Timeouts,
+    ) -> Result<(), StoreError> {
+        self.run(RaftAction::Expel { member: member.to_owned(), force }, time_limit).await
     }
 }
 
 impl Store for RaftStore {
-    async fn load(&self, prefix: &str, patience: Timeouts) -> Result<StoreSnapshot, StoreError> {
-        match self.ask(RaftRequest::Load { prefix: prefix.to_owned() }, patience).await? {
+    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
+        match self.ask(RaftRequest::Load { prefix: prefix.to_owned() }, time_limit).await? {
             RaftReply::Loaded(snapshot) => Ok(snapshot),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    async fn commit(&self, txn: &Txn, patience: Timeouts) -> Result<Committed, StoreError> {
+    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
         let request = match txn.then.is_empty() {
             true => RaftRequest::Look(txn.clone()),
             false => RaftRequest::Run(RaftAction::Commit(txn.clone())),
         };
-        match self.ask(request, patience).await? {
+        match self.ask(request, time_limit).await? {
             RaftReply::Committed(done) => Ok(done),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    async fn open_lease(&self, ttl: Duration, patience: Timeouts) -> Result<LeaseGrant, StoreError> {
-        let ttl = ttl.max(SHORTEST);
+    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
+        let ttl = ttl.max(MIN_TTL);
         let number =
             random().ok_or_else(|| StoreError::Refused("the system gives no random numbers".to_owned()))?;
         // Lease IDs are random, so that two stores do not use the same ID.
         let lease = i64::try_from(number >> 1).unwrap_or(i64::MAX).max(1);
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.run(RaftAction::Grant { lease, ttl: millis }, patience).await.map_err(|error| match error {
-            // If the answer is lost, the unused lease expires.
-            StoreError::Unknown(why) => StoreError::Unreachable(why),
-            other => other,
-        })?;
+        self.run(RaftAction::Grant { lease, ttl: millis }, time_limit).await.map_err(
+            |error| match error {
+                // If the answer is lost, the unused lease expires.
+                StoreError::Unknown(why) => StoreError::Unreachable(why),
+                other => other,
+            },
+        )?;
         Ok(LeaseGrant { lease, ttl })
     }
 
-    async fn keep_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        self.run(RaftAction::Touch { lease }, patience).await
+    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.run(RaftAction::Touch { lease }, time_limit).await
     }
 
-    async fn close_lease(&self, lease: i64, patience: Timeouts) -> Result<(), StoreError> {
-        self.run(RaftAction::Revoke { lease, generation: None }, patience).await
+    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
+        self.run(RaftAction::Revoke { lease, generation: None }, time_limit).await
     }
 
     async fn watch(
         &self,
         prefix: &str,
         from: Revision,
-        patience: Timeouts,
+        time_limit: Timeouts,
     ) -> Result<BackendWatch, StoreError> {
         Ok(match self {
             Self::Local(member) => member.watch(prefix, from.0)?,
             Self::Remote(remote) => {
-                RaftWatch::Remote(Box::pin(remote.watch(prefix, from.0, patience)).await?)
+                RaftWatch::Remote(Box::pin(remote.watch(prefix, from.0, time_limit)).await?)
             }
         }
         .into())
     }
 }
 
-fn odd() -> StoreError {
+fn unexpected_reply() -> StoreError {
     StoreError::Unknown("the member of the embedded store answered something else".to_owned())
 }

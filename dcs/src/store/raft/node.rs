@@ -164,7 +164,7 @@ impl RaftNode {
         inputs: &mut mpsc::Receiver<RaftInput>,
     ) -> Result<(), RaftNodeError> {
         loop {
-            let rest = self.rest(Moment::now());
+            let rest = self.sleep_time(Moment::now());
             let mut next = match tokio::time::timeout(rest, inputs.recv()).await {
                 Ok(None) => return Ok(()),
                 Ok(input) => input,
@@ -179,19 +179,19 @@ impl RaftNode {
                 self.take(input)?;
             }
             let now = Moment::now();
-            self.pass(now)?;
-            self.turn(now);
+            self.advance(now)?;
+            self.handle_leader_change(now);
             self.propose_due(now)?;
             self.ask_leader(now);
             loop {
-                if self.writes() {
+                if self.needs_disk_write() {
                     self = self.settle_on_disk().await?;
                 } else if self.raw.has_ready() {
-                    self.settle()?;
+                    self.process_ready()?;
                 } else {
                     break;
                 }
-                self.turn(now);
+                self.handle_leader_change(now);
                 // After an answer, ask at once for the reads that have arrived since the question.
                 self.ask_leader(now);
             }
@@ -203,7 +203,7 @@ impl RaftNode {
     async fn settle_on_disk(mut self: Box<Self>) -> Result<Box<Self>, RaftNodeError> {
         let step = tokio::task::spawn_blocking(move || -> Result<Box<Self>, RaftNodeError> {
             if self.raw.has_ready() {
-                self.settle()?;
+                self.process_ready()?;
             }
             self.compact()?;
             Ok(self)
@@ -214,7 +214,7 @@ impl RaftNode {
 
     fn take(&mut self, input: RaftInput) -> Result<(), RaftNodeError> {
         match input {
-            RaftInput::Message(message) => return self.hear(*message),
+            RaftInput::Message(message) => return self.handle_message(*message),
             RaftInput::Request { request, asker, end, reply } => self.request(request, asker, end, reply),
             RaftInput::Forwarded { from, command } => {
                 let id = command.id;
@@ -227,7 +227,7 @@ impl RaftNode {
                 self.pending.postpone(id, Moment::now(), self.timing.tick);
             }
             RaftInput::Join { member, address } => {
-                if self.leads() {
+                if self.is_leader() {
                     self.membership.joins.insert(member, address);
                 } else {
                     self.transport.say(self.raw.raft.leader_id, ControlMessage::Join { member, address });
@@ -245,7 +245,7 @@ impl RaftNode {
     }
 
     /// Processes a Raft message of another member.
-    fn hear(&mut self, message: Message) -> Result<(), RaftNodeError> {
+    fn handle_message(&mut self, message: Message) -> Result<(), RaftNodeError> {
         let now = Moment::now();
         self.membership.heard.insert(message.from, now);
         let is_leaders = matches!(
@@ -267,7 +267,7 @@ impl RaftNode {
             return Err(self.raw.mut_store().mark_unusable(why).into());
         }
         if message.term >= self.raw.raft.term {
-            self.renewals.learn(&message, Moment::monotonic_raw);
+            self.renewals.read_table(&message, Moment::monotonic_raw);
         }
         if message.get_msg_type() == MessageType::MsgReadIndex
             && !message.entries.first().is_some_and(|question| self.renew(&question.data))
@@ -367,7 +367,7 @@ impl RaftNode {
 
     /// Proposes a command if this member is the leader. Otherwise returns why it was not proposed.
     pub fn propose(&mut self, command: &RaftCommand) -> Result<Option<CommandRefusal>, RaftNodeError> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Ok(Some(CommandRefusal(None)));
         }
         if self.machine.outcome(command).is_some() {
@@ -384,19 +384,19 @@ impl RaftNode {
         }
     }
 
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
     /// True if this member is the leader and has applied an entry of its own term. It then has all
     /// committed entries.
-    pub fn serves(&self) -> bool {
-        self.leads() && self.raw.raft.apply_to_current_term()
+    pub fn is_ready_leader(&self) -> bool {
+        self.is_leader() && self.raw.raft.apply_to_current_term()
     }
 
     /// After a change of the leader, sends all waiting requests again.
-    fn turn(&mut self, now: Moment) {
-        let seen = (self.raw.raft.term, self.raw.raft.leader_id, self.serves());
+    fn handle_leader_change(&mut self, now: Moment) {
+        let seen = (self.raw.raft.term, self.raw.raft.leader_id, self.is_ready_leader());
         if seen == self.leadership.seen {
             return;
         }
@@ -409,19 +409,19 @@ impl RaftNode {
             && serves
             && (term, true) != (self.leadership.seen.0, self.leadership.seen.2)
         {
-            self.renewals.lead();
+            self.renewals.begin_leadership();
             self.membership.heard.values_mut().for_each(|heard| *heard = now);
             self.leadership.leads_since = now;
         }
         self.leadership.seen = seen;
-        self.pending.turn();
-        self.publish_presence(now);
+        self.pending.resend_all();
+        self.publish_leader_state(now);
     }
 
     /// Asks the leader which entries are committed, for all waiting reads and renewals.
     fn ask_leader(&mut self, now: Moment) {
         let Some(question) = self.pending.question(self.transport.member, self.start, now) else { return };
-        if !self.leads() || self.renew(&question) {
+        if !self.is_leader() || self.renew(&question) {
             self.raw.read_index(question);
         }
     }
@@ -431,14 +431,14 @@ impl RaftNode {
     fn renew(&mut self, question: &[u8]) -> bool {
         let mut leases = renewed_by(question);
         leases.retain(|lease| self.machine.lease(*lease).is_some());
-        self.serves() && self.renewals.renew(&leases, Moment::monotonic_raw())
+        self.is_ready_leader() && self.renewals.renew(&leases, Moment::monotonic_raw())
     }
 
     fn answer_reads(&mut self) {
         for PendingRead { request, reply, .. } in self.pending.ready(self.applied) {
             let _ = reply.send(match request {
                 RaftRequest::Load { prefix } => Ok(RaftReply::Loaded(self.machine.load(&prefix))),
-                RaftRequest::Look(txn) => Ok(RaftReply::Committed(self.machine.look(&txn))),
+                RaftRequest::Look(txn) => Ok(RaftReply::Committed(self.machine.read_only_transaction(&txn))),
                 RaftRequest::Run(RaftAction::Touch { lease }) => {
                     self.machine.lease(lease).map(|_| RaftReply::Done).ok_or(StoreError::LeaseGone)
                 }

@@ -27,7 +27,7 @@ fn member(dir: &Path, members: BTreeMap<u64, String>, voters: Vec<u64>) -> RaftN
     (meta.index, meta.term) = (1, 1);
     meta.set_conf_state(ConfState::from((voters, learners)));
     let mut log = RaftLog::open(dir, 7).unwrap();
-    log.found(MemberIdentity { member: 7, cluster: 9, founders: BTreeMap::new() }, snapshot).unwrap();
+    log.create_store(MemberIdentity { member: 7, cluster: 9, founders: BTreeMap::new() }, snapshot).unwrap();
     let address = Address { host: "127.0.0.1".to_owned(), port: 1 };
     let security = Security::new(&settings(&address, "unused".into(), None)).unwrap();
     let (founders, list, known) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -45,9 +45,9 @@ fn an_address_with_two_members_means_the_old_one() {
     let dir = tempfile::tempdir().unwrap();
     let members = [(7, "a"), (8, "b"), (9, "b")].map(|(id, address)| (id, address.to_owned()));
     let member = member(dir.path(), members.into(), vec![7, 9]);
-    assert_eq!(member.meant("b"), Some(9));
-    assert_eq!(member.meant("8"), Some(8));
-    assert_eq!(member.meant("c"), None);
+    assert_eq!(member.find_member("b"), Some(9));
+    assert_eq!(member.find_member("8"), Some(8));
+    assert_eq!(member.find_member("c"), None);
 }
 
 /// The leader has confirmed an entry of this member that is not in its log: its directory is an old

@@ -16,7 +16,7 @@ use crate::store::retry::RetryDelays;
 use crate::{LogLimit, Moment};
 
 /// Interval of pings on a connection without other messages.
-const PING: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the connections up to date when members join or leave.
 pub(crate) async fn keep_all(transport: Arc<Transport>) {
@@ -63,15 +63,15 @@ impl RaftPeer {
                     let linked = Moment::now();
                     let back = format!("the member of the embedded store at {} is there", self.address);
                     if std::mem::take(&mut lost)
-                        && let Some(line) = said.news(&back, linked)
+                        && let Some(line) = said.line_to_log(&back, linked)
                     {
                         tracing::info!("{line}");
                     }
                     self.transport.set_fault(self.member, None);
-                    let ended = self.pump(link, &mut frames).await;
+                    let ended = self.send_messages(link, &mut frames).await;
                     // Reset the pauses only after a connection that worked for a while. Otherwise a
                     // member that closes every connection would cause a fast loop.
-                    if Moment::now().since(linked) >= PING {
+                    if Moment::now().since(linked) >= PING_INTERVAL {
                         pauses.reset();
                         said.forget();
                     }
@@ -86,7 +86,7 @@ impl RaftPeer {
             let address = &self.address;
             let text =
                 format!("no connection to the member of the embedded store at {address}: {why}; trying on");
-            if let Some(line) = said.news(&text, Moment::now()) {
+            if let Some(line) = said.line_to_log(&text, Moment::now()) {
                 tracing::warn!("{line}");
             }
             self.transport.set_fault(self.member, Some(why));
@@ -112,7 +112,11 @@ impl RaftPeer {
 
     /// Sends messages until the connection breaks, and returns the reason. Returns `Ok` if the
     /// member was removed.
-    async fn pump(&self, link: RaftConnection, frames: &mut mpsc::Receiver<Frame>) -> Result<(), String> {
+    async fn send_messages(
+        &self,
+        link: RaftConnection,
+        frames: &mut mpsc::Receiver<Frame>,
+    ) -> Result<(), String> {
         let RaftConnection { mut receiver, mut sender, .. } = link;
         // On this connection, the other side only sends the reason why it closes it.
         let hearing = async move {
@@ -129,7 +133,7 @@ impl RaftPeer {
         loop {
             let frame = tokio::select! {
                 why = &mut hearing => return Err(why),
-                frame = tokio::time::timeout(PING, frames.recv()) => match frame {
+                frame = tokio::time::timeout(PING_INTERVAL, frames.recv()) => match frame {
                     Ok(Some(frame)) => frame,
                     Ok(None) => return Ok(()),
                     Err(_) => Frame::Ping,

@@ -13,7 +13,7 @@ use crate::store::raft::lease::numbers;
 use crate::store::raft::request::{RaftReply, RaftRequest};
 
 /// Time after which a command is proposed again. It is still applied only once.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time after which the question to the leader is sent again, because it may have been lost.
 const RESEND_INTERVAL: Duration = Duration::from_millis(120);
 
@@ -67,7 +67,7 @@ impl PendingRequests {
     }
 
     /// After a change of the leader, sends all waiting requests again.
-    pub fn turn(&mut self) {
+    pub fn resend_all(&mut self) {
         self.commands.values_mut().for_each(|waiting| waiting.asked = None);
         if let Some((.., reads)) = self.asked.take() {
             self.reads.extend(reads);
@@ -78,13 +78,14 @@ impl PendingRequests {
     /// members could send it to each other in a fast loop.
     pub fn postpone(&mut self, id: CommandId, now: Moment, tick: Duration) {
         if let Some(waiting) = self.commands.get_mut(&id) {
-            waiting.asked = Some(now - AGAIN + tick);
+            waiting.asked = Some(now - RETRY_DELAY + tick);
         }
     }
 
     /// Returns the commands to propose now.
     pub fn due(&self, now: Moment) -> Vec<CommandId> {
-        let is_due = |waiting: &&PendingWrite| waiting.asked.is_none_or(|asked| now.since(asked) >= AGAIN);
+        let is_due =
+            |waiting: &&PendingWrite| waiting.asked.is_none_or(|asked| now.since(asked) >= RETRY_DELAY);
         self.commands.values().filter(is_due).map(|waiting| waiting.command.id).collect()
     }
 
@@ -134,7 +135,7 @@ impl PendingRequests {
     }
 
     /// True if a command that arrived too late was proposed only once. It was then never applied.
-    pub fn never_happened(&self, id: CommandId) -> bool {
+    pub fn was_proposed_once(&self, id: CommandId) -> bool {
         self.commands.get(&id).is_some_and(|waiting| waiting.proposals == 1)
     }
 

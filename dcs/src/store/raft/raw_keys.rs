@@ -8,11 +8,11 @@ use config::RaftConfig;
 use crate::store::raft::client::RaftClient;
 use crate::store::raft::command::RaftAction;
 use crate::store::raft::request::{RaftReply, RaftRequest};
-use crate::store::raft::{RaftStore, odd};
+use crate::store::raft::{RaftStore, unexpected_reply};
 use crate::store::{Record, Store, StoreError, Timeouts, Txn, WatchEvent, Write};
 
 /// Timeout of a request. It is long enough for an election.
-const PATIENCE: Timeouts = Timeouts { total: Duration::from_secs(3), each: None };
+const TIMEOUT: Timeouts = Timeouts { total: Duration::from_secs(3), each: None };
 
 /// A key with all its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl RawStore {
     /// # Errors
     /// Never [`StoreError::Unknown`].
     pub async fn keys(&self, prefix: &str) -> Result<(Vec<RawKey>, i64), StoreError> {
-        let found = self.0.load(prefix, PATIENCE).await?;
+        let found = self.0.load(prefix, TIMEOUT).await?;
         Ok((found.records.into_iter().map(RawKey::from).collect(), found.revision.0))
     }
 
@@ -74,7 +74,7 @@ impl RawStore {
     }
 
     async fn write(&self, write: Write) -> Result<(), StoreError> {
-        self.0.commit(&Txn { then: vec![write], ..Txn::default() }, PATIENCE).await.map(drop)
+        self.0.commit(&Txn { then: vec![write], ..Txn::default() }, TIMEOUT).await.map(drop)
     }
 
     /// Revokes a lease. All its keys are deleted.
@@ -82,7 +82,7 @@ impl RawStore {
     /// # Errors
     /// [`StoreError::Unknown`] if the lease may have been revoked.
     pub async fn revoke(&self, lease: i64) -> Result<(), StoreError> {
-        self.0.run(RaftAction::Revoke { lease, generation: None }, PATIENCE).await
+        self.0.run(RaftAction::Revoke { lease, generation: None }, TIMEOUT).await
     }
 
     /// Returns the ttl of a lease; `None` if it has ended. The read is linearizable.
@@ -90,9 +90,9 @@ impl RawStore {
     /// # Errors
     /// Never [`StoreError::Unknown`].
     pub async fn granted(&self, lease: i64) -> Result<Option<Duration>, StoreError> {
-        match self.0.ask(RaftRequest::Lease { lease }, PATIENCE).await? {
+        match self.0.ask(RaftRequest::Lease { lease }, TIMEOUT).await? {
             RaftReply::Lease(found) => Ok(found.map(|(ttl, _)| Duration::from_millis(ttl))),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -101,9 +101,9 @@ impl RawStore {
     /// # Errors
     /// Never [`StoreError::Unknown`].
     pub async fn length(&self) -> Result<u64, StoreError> {
-        match self.0.ask(RaftRequest::Length, PATIENCE).await? {
+        match self.0.ask(RaftRequest::Length, TIMEOUT).await? {
             RaftReply::Length(entries) => Ok(entries),
-            _ => Err(odd()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -113,11 +113,11 @@ impl RawStore {
     /// # Errors
     /// [`StoreError::Gap`] if the member no longer has such old events.
     pub async fn values_after(&self, key: &str, from: i64) -> Result<Vec<Option<RawKey>>, StoreError> {
-        let RaftStore::Remote(remote) = &self.0 else { return Err(odd()) };
+        let RaftStore::Remote(remote) = &self.0 else { return Err(unexpected_reply()) };
         // The watched member may be behind. So first read the newest revision of the key.
         let (now, _) = self.keys(key).await?;
         let newest = now.iter().filter(|found| found.key == key).map(|found| found.modified).max();
-        let mut watch = remote.watch(key, from + 1, PATIENCE).await?;
+        let mut watch = remote.watch(key, from + 1, TIMEOUT).await?;
         let (mut found, mut reached) = (Vec::new(), from);
         loop {
             let batch = watch.next().await?;

@@ -20,7 +20,7 @@ const BYTES: usize = 4 << 20;
 
 impl RaftNode {
     /// Processes the next decisions of Raft.
-    pub fn settle(&mut self) -> Result<(), RaftNodeError> {
+    pub fn process_ready(&mut self) -> Result<(), RaftNodeError> {
         let mut ready = self.raw.ready();
         self.send(ready.take_messages());
         let snapshot = Some(ready.snapshot()).filter(|new| !new.is_empty()).cloned();
@@ -46,12 +46,12 @@ impl RaftNode {
     }
 
     /// True if the next step writes to the disk.
-    pub fn writes(&self) -> bool {
+    pub fn needs_disk_write(&self) -> bool {
         let raft = &self.raw.raft;
         !raft.raft_log.unstable_entries().is_empty()
             || raft.raft_log.unstable_snapshot().is_some()
             || self.raw.store().needs_vote(raft.term, raft.vote)
-            || self.is_long()
+            || self.needs_snapshot()
     }
 
     fn send(&mut self, messages: Vec<Message>) {
@@ -113,7 +113,7 @@ impl RaftNode {
     }
 
     fn run_command(&mut self, index: u64, command: &RaftCommand) {
-        let change = self.member_change(command).filter(|_| self.leads());
+        let change = self.member_change(command).filter(|_| self.is_leader());
         let lease = command.what.lease();
         let state = |machine: &StateMachine| lease.and_then(|lease| machine.lease(lease));
         let before = state(&self.machine);
@@ -135,7 +135,7 @@ impl RaftNode {
             // accepted at once.
             self.publish_members();
         }
-        if applied.outcome == CommandOutcome::Late && self.pending.never_happened(command.id) {
+        if applied.outcome == CommandOutcome::Late && self.pending.was_proposed_once(command.id) {
             // The command had an old index, because this member was behind. Propose it again with
             // the current one.
             let anew = self.command(command.what.clone());
@@ -158,7 +158,7 @@ impl RaftNode {
             let command = serde_json::from_slice(context).map_err(|_| RaftNodeError::Unreadable(index))?;
             self.run_command(index, &command);
         }
-        if !self.leads() {
+        if !self.is_leader() {
             // The majority that confirmed the last renewals may have no member in common with the next one.
             self.renewals = Renewals::start(Moment::monotonic_raw());
         }
@@ -169,7 +169,7 @@ impl RaftNode {
 
     /// True if it is time for a snapshot: when the log is long, and after each membership change. A new
     /// member accepts only snapshots that list it as a member.
-    fn is_long(&self) -> bool {
+    fn needs_snapshot(&self) -> bool {
         let (entries, bytes) = self.raw.store().length();
         let is_new = self.applied != self.raw.store().snapshot().get_metadata().index;
         is_new && (self.reformed || entries >= ENTRIES || bytes >= BYTES)
@@ -177,7 +177,7 @@ impl RaftNode {
 
     /// Takes a snapshot if it is time for one.
     pub fn compact(&mut self) -> Result<(), RaftNodeError> {
-        if !self.is_long() {
+        if !self.needs_snapshot() {
             return Ok(());
         }
         let data = self.machine.encode();

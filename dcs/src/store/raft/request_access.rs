@@ -12,7 +12,7 @@ use crate::store::raft::command::RaftAction;
 use crate::store::raft::request::RaftRequest;
 use crate::store::{StoreError, Timeouts, Txn};
 
-const PATIENCE: Timeouts = Timeouts { total: Duration::from_secs(10), each: None };
+const TIMEOUT: Timeouts = Timeouts { total: Duration::from_secs(10), each: None };
 
 /// One request of each kind.
 fn requests() -> Vec<RaftRequest> {
@@ -97,22 +97,22 @@ async fn every_request_needs_the_password() {
     let member = EmbeddedMember::start(&settings(Some("the password"))).unwrap();
     let [known, wrong, none] = [Some("the password"), Some("a guess"), None]
         .map(|password| RaftClient::new(&settings(password)).unwrap());
-    let end = Moment::now() + PATIENCE.total;
-    while let Err(error) = known.ask(&RaftRequest::Load { prefix: "/".to_owned() }, PATIENCE).await {
+    let end = Moment::now() + TIMEOUT.total;
+    while let Err(error) = known.ask(&RaftRequest::Load { prefix: "/".to_owned() }, TIMEOUT).await {
         assert!(Moment::now() < end, "{error}");
     }
     for request in requests() {
         for stranger in [&wrong, &none] {
-            let answer = stranger.ask(&request, PATIENCE).await;
+            let answer = stranger.ask(&request, TIMEOUT).await;
             assert!(matches!(answer, Err(StoreError::Auth(_))), "{request:?}: {answer:?}");
         }
-        let answer = known.ask(&request, PATIENCE).await;
+        let answer = known.ask(&request, TIMEOUT).await;
         let refused =
             matches!(&answer, Err(StoreError::Refused(why)) if why.contains("no request for clients"));
         assert_eq!(refused, !is_open_to_clients(&request), "{request:?}: {answer:?}");
     }
-    assert!(known.watch("/", 1, PATIENCE).await.is_ok());
-    assert!(wrong.watch("/", 1, PATIENCE).await.is_err() && none.watch("/", 1, PATIENCE).await.is_err());
+    assert!(known.watch("/", 1, TIMEOUT).await.is_ok());
+    assert!(wrong.watch("/", 1, TIMEOUT).await.is_err() && none.watch("/", 1, TIMEOUT).await.is_err());
     member.stop();
     member.ended().await;
 }

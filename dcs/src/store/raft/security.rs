@@ -60,7 +60,7 @@ impl Security {
     }
 
     /// Stores the cluster's name, as another member with the password has sent it.
-    pub fn learn(&self, cluster: &str) {
+    pub fn set_cluster(&self, cluster: &str) {
         if !cluster.is_empty() {
             self.cluster.get_or_init(|| cluster.to_owned());
         }
@@ -72,7 +72,7 @@ impl Security {
     }
 
     /// True if a connection that was opened with this key is still allowed.
-    pub fn takes(&self, proved: Option<&ClusterKey>) -> bool {
+    pub fn accepts_key(&self, proved: Option<&ClusterKey>) -> bool {
         proved.map_or(!self.has_password(), |proved| self.keys(&self.cluster()).contains(proved))
     }
 }

@@ -22,13 +22,13 @@ use crate::{LogLimit, Moment};
 /// Maximum number of connected members and clients.
 const MOST: usize = 256;
 /// A connection without data for this time is closed.
-const SILENT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of empty messages to a watcher, which show that the store is reachable.
-const ALIVE: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum timeout that a client can request.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for reading the store's revision before a watch is opened.
-const REVISION: Duration = Duration::from_secs(1);
+const REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepts and serves all connections.
 pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
@@ -43,7 +43,7 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
         let (tcp, from) = match accepted {
             Ok((tcp, from)) => (tcp, from.ip()),
             Err(error) => {
-                complain(&said, &format!("the embedded store cannot take a connection: {error}"));
+                warn(&said, &format!("the embedded store cannot take a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -52,25 +52,25 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
         let (transport, room, all, said_too) =
             (Arc::clone(&transport), Arc::clone(&room), newcomers.clone(), Arc::clone(&said));
         let task = tasks.spawn(async move {
-            let greeted = greet(&transport, tcp, &room).await;
+            let greeted = admit(&transport, tcp, &room).await;
             all.leave(number);
             let ended = match greeted {
                 Ok((link, place)) => {
-                    let ended = talk(&transport, link, from).await;
+                    let ended = serve_connection(&transport, link, from).await;
                     drop(place);
                     ended.map_err(LinkError::from)
                 }
                 Err(why) => Err(why),
             };
             if let Err(error) = ended {
-                complain(
+                warn(
                     &said_too,
                     &format!("a connection to the embedded store from {from} was ended: {error}"),
                 );
             }
         });
         if let Some(ended) = newcomers.enter(number, from, task) {
-            complain(
+            warn(
                 &said,
                 &format!(
                     "too many connections to the embedded store show no password, most from {ended}: its oldest are ended"
@@ -81,22 +81,22 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
 }
 
 /// Logs a warning. Repeated warnings are limited, because refused clients try again and again.
-fn complain(said: &Mutex<LogLimit>, why: &str) {
-    let line = said.lock().unwrap_or_else(PoisonError::into_inner).news(why, Moment::now());
+fn warn(said: &Mutex<LogLimit>, why: &str) {
+    let line = said.lock().unwrap_or_else(PoisonError::into_inner).line_to_log(why, Moment::now());
     if let Some(line) = line {
         tracing::warn!("{line}");
     }
 }
 
 /// Checks the identity of a new connection, and reserves one of the places for members and clients.
-async fn greet(
+async fn admit(
     transport: &Transport,
     tcp: TcpStream,
     room: &Arc<Semaphore>,
 ) -> Result<(RaftConnection, OwnedSemaphorePermit), LinkError> {
     let mut link = transport.security().accept(tcp, transport.hello()?).await?;
     let full = || format!("it serves {MOST} members and clients already");
-    let place = match unwelcome(transport, &link.them) {
+    let place = match refusal(transport, &link.them) {
         Some(why) => Err(why),
         None => Arc::clone(room).try_acquire_owned().map_err(|_| full()),
     };
@@ -111,7 +111,11 @@ async fn greet(
     place.map(|place| (link, place)).map_err(LinkError::Refused)
 }
 
-async fn talk(transport: &Arc<Transport>, link: RaftConnection, from: IpAddr) -> Result<(), FrameError> {
+async fn serve_connection(
+    transport: &Arc<Transport>,
+    link: RaftConnection,
+    from: IpAddr,
+) -> Result<(), FrameError> {
     let RaftConnection { them, mut receiver, mut sender, proved } = link;
     let (answers, mut waiting) = mpsc::channel::<Frame>(64);
     let mut tasks = JoinSet::new();
@@ -125,11 +129,11 @@ async fn talk(transport: &Arc<Transport>, link: RaftConnection, from: IpAddr) ->
     let mut security = transport.watch_security();
     let withdrawn = async move {
         // The sender exists as long as the connections.
-        let _ = security.wait_for(|now| !now.takes(proved.as_ref())).await;
+        let _ = security.wait_for(|now| !now.accepts_key(proved.as_ref())).await;
     };
     let caller = IncomingConnection { transport, them, from, answers };
     let ended = tokio::select! {
-        ended = caller.hear(&mut receiver, &mut tasks) => ended,
+        ended = caller.read_messages(&mut receiver, &mut tasks) => ended,
         // A client that knows the new password connects again at once.
         () = withdrawn => Ok(()),
     };
@@ -144,7 +148,7 @@ async fn talk(transport: &Arc<Transport>, link: RaftConnection, from: IpAddr) ->
 }
 
 /// Returns why a connection is refused although the password was correct.
-fn unwelcome(transport: &Transport, them: &Hello) -> Option<String> {
+fn refusal(transport: &Transport, them: &Hello) -> Option<String> {
     if them.member == 0 {
         return transport.has_left(&them.address).then(|| {
             format!(
@@ -181,10 +185,14 @@ struct IncomingConnection<'a> {
 }
 
 impl IncomingConnection<'_> {
-    async fn hear(&self, receiver: &mut FrameReader, tasks: &mut JoinSet<()>) -> Result<(), FrameError> {
+    async fn read_messages(
+        &self,
+        receiver: &mut FrameReader,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(), FrameError> {
         loop {
             let silent = || std::io::Error::new(std::io::ErrorKind::TimedOut, "nothing was heard for 10 s");
-            let frame = tokio::time::timeout(SILENT, receiver.read()).await.map_err(|_| silent())??;
+            let frame = tokio::time::timeout(IDLE_TIMEOUT, receiver.read()).await.map_err(|_| silent())??;
             // Remove finished tasks.
             while tasks.try_join_next().is_some() {}
             if self.transport.is_cut(&self.them.address) {
@@ -207,11 +215,16 @@ impl IncomingConnection<'_> {
                     if ours == 0 || self.them.cluster != ours {
                         return Ok(());
                     }
-                    self.transport.meet(&self.them);
+                    self.transport.add_unknown_member(&self.them);
                     RaftInput::Message(message)
                 }
-                Frame::Word(ControlMessage::Ask { number, request, patience }) => {
-                    self.answer(tasks, number, request, Duration::from_millis(patience).min(PATIENCE));
+                Frame::Word(ControlMessage::Ask { number, request, time_limit }) => {
+                    self.answer(
+                        tasks,
+                        number,
+                        request,
+                        Duration::from_millis(time_limit).min(MAX_REQUEST_TIMEOUT),
+                    );
                     continue;
                 }
                 Frame::Word(ControlMessage::Join { member, address }) if self.them.member != 0 => {
@@ -230,14 +243,14 @@ impl IncomingConnection<'_> {
         }
     }
 
-    fn answer(&self, tasks: &mut JoinSet<()>, number: u64, request: RaftRequest, patience: Duration) {
+    fn answer(&self, tasks: &mut JoinSet<()>, number: u64, request: RaftRequest, time_limit: Duration) {
         let (transport, answers) = (Arc::clone(self.transport), self.answers.clone());
         let asker = Some(self.from.to_canonical().to_string());
         tasks.spawn(async move {
             if let RaftRequest::Watch { prefix, from } = &request {
                 return watch(&transport, &answers, number, prefix, *from).await;
             }
-            let answer = ask(&transport, request, asker, patience).await;
+            let answer = ask(&transport, request, asker, time_limit).await;
             let _ = answers.send(Frame::Word(ControlMessage::Answer { number, answer })).await;
         });
     }
@@ -248,7 +261,7 @@ pub(crate) async fn ask(
     transport: &Transport,
     request: RaftRequest,
     asker: Option<String>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<RaftReply, StoreError> {
     if request == RaftRequest::Introduce {
         return Ok(RaftReply::Introduced(transport.introduction.borrow().clone()));
@@ -257,7 +270,7 @@ pub(crate) async fn ask(
         return Err(StoreError::Refused("this is no request for clients".to_owned()));
     }
     let (reply, answer) = oneshot::channel();
-    let end = Moment::now() + patience;
+    let end = Moment::now() + time_limit;
     if transport.inputs.try_send(RaftInput::Request { request, asker, end, reply }).is_err() {
         return Err(StoreError::Unreachable(
             "this member of the embedded store is overloaded or has ended".to_owned(),
@@ -267,7 +280,7 @@ pub(crate) async fn ask(
     // The Raft node checks the timeout itself. This second timeout is needed only while it waits for the
     // disk.
     let late = || StoreError::Unknown("this member of the embedded store did not answer in time".to_owned());
-    let slack = patience + Duration::from_millis(50);
+    let slack = time_limit + Duration::from_millis(50);
     tokio::time::timeout(slack, answer).await.map_err(|_| late())?.unwrap_or_else(|_| Err(ended()))
 }
 
@@ -277,7 +290,7 @@ pub(crate) async fn ask(
 async fn open_watch(transport: &Transport, prefix: &str, from: i64) -> Result<PrefixWatch, StoreError> {
     if from > transport.ring.revision() + 1
         && let RaftReply::Committed(now) =
-            ask(transport, RaftRequest::Look(Txn::default()), None, REVISION).await?
+            ask(transport, RaftRequest::Look(Txn::default()), None, REVISION_TIMEOUT).await?
         && from > now.revision.0 + 1
     {
         return Err(StoreError::Gap(format!("revision {from} is not there yet: this is another store")));
@@ -292,8 +305,9 @@ async fn watch(transport: &Transport, answers: &mpsc::Sender<Frame>, number: u64
     let sent = answers.send(Frame::Word(ControlMessage::News { number, news: first })).await;
     let (Ok(mut watching), Ok(())) = (opened, sent) else { return };
     loop {
-        let news =
-            tokio::time::timeout(ALIVE, watching.next()).await.unwrap_or_else(|_| Ok(WatchBatch::default()));
+        let news = tokio::time::timeout(KEEPALIVE_INTERVAL, watching.next())
+            .await
+            .unwrap_or_else(|_| Ok(WatchBatch::default()));
         let over = news.is_err();
         let sent = answers.send(Frame::Word(ControlMessage::News { number, news })).await;
         if over || sent.is_err() {

@@ -232,7 +232,7 @@ impl StateMachine {
     }
 
     /// Runs a transaction without writes.
-    pub fn look(&self, txn: &Txn) -> Committed {
+    pub fn read_only_transaction(&self, txn: &Txn) -> Committed {
         let held = txn.when.iter().all(|condition| self.holds(condition));
         Committed { held, revision: Revision(self.revision), record: self.read(txn) }
     }
@@ -277,8 +277,8 @@ impl StateMachine {
 
     fn growth(&self, write: &Write) -> u64 {
         let Write::Put { key, value, .. } = write else { return 0 };
-        let old = self.records.get(key).map_or(0, |old| weight(key, &old.value));
-        weight(key, value).saturating_sub(old)
+        let old = self.records.get(key).map_or(0, |old| record_size(key, &old.value));
+        record_size(key, value).saturating_sub(old)
     }
 
     /// Executes the writes with one new revision. If they change nothing, the revision stays.
@@ -306,8 +306,8 @@ impl StateMachine {
             modified: at,
             lease,
         };
-        self.weight -= old.map_or(0, |old| weight(key, &old.value)).min(self.weight);
-        self.weight += weight(key, value);
+        self.weight -= old.map_or(0, |old| record_size(key, &old.value)).min(self.weight);
+        self.weight += record_size(key, value);
         self.records.insert(key.to_owned(), record.clone());
         self.revision = at;
         events.push(WatchEvent::Put(record));
@@ -315,7 +315,7 @@ impl StateMachine {
 
     fn delete(&mut self, at: i64, key: &str, events: &mut Vec<WatchEvent>) {
         if let Some(old) = self.records.remove(key) {
-            self.weight -= weight(key, &old.value).min(self.weight);
+            self.weight -= record_size(key, &old.value).min(self.weight);
             self.revision = at;
             events.push(WatchEvent::Delete { key: key.to_owned(), modified: at });
         }
@@ -331,7 +331,7 @@ impl StateMachine {
 }
 
 /// The size of a record in a snapshot, including the characters that JSON must escape.
-fn weight(key: &str, value: &str) -> u64 {
+fn record_size(key: &str, value: &str) -> u64 {
     let escaped = |text: &str| {
         let bytes = text.bytes().map(|byte| match byte {
             b'"' | b'\\' => 2,

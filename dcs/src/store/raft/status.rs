@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::store::raft::StoreMember;
-use crate::store::raft::event_log::{LOST, Presence};
+use crate::store::raft::event_log::{NO_LEADER_TIMEOUT, Presence};
 use crate::store::raft::members::REMOVED;
 use crate::store::raft::node::RaftNode;
 
 /// Interval of the log message that there is no quorum.
-const SAY: Duration = Duration::from_secs(10);
+const NO_QUORUM_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of the log message that this member was removed.
-const REMIND: Duration = Duration::from_secs(60);
+const REMOVED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl RaftNode {
     /// Passes the current members to the network connections.
@@ -21,11 +21,11 @@ impl RaftNode {
     }
 
     /// Tells watchers whether there is a leader, and logs a warning if there is none.
-    pub fn publish_presence(&mut self, now: Moment) {
+    pub fn publish_leader_state(&mut self, now: Moment) {
         if self.is_removed() {
             // The other members send it nothing any more, so it cannot know the leader.
-            self.transport.ring.set_presence(Presence::Lost);
-            if self.leadership.logged.is_none_or(|said| now.since(said) >= REMIND) {
+            self.transport.ring.set_reachable(Presence::Lost);
+            if self.leadership.logged.is_none_or(|said| now.since(said) >= REMOVED_LOG_INTERVAL) {
                 self.leadership.logged = Some(now);
                 tracing::error!("{REMOVED}");
             }
@@ -36,15 +36,15 @@ impl RaftNode {
                 tracing::info!("the embedded store has a quorum again");
             }
             self.leadership.lost = None;
-            self.transport.ring.set_presence(Presence::There);
+            self.transport.ring.set_reachable(Presence::There);
             return;
         }
         let since = now.since(*self.leadership.lost.get_or_insert(now));
-        if since < LOST {
+        if since < NO_LEADER_TIMEOUT {
             return;
         }
-        self.transport.ring.set_presence(Presence::Lost);
-        if self.leadership.logged.is_none_or(|said| now.since(said) >= SAY)
+        self.transport.ring.set_reachable(Presence::Lost);
+        if self.leadership.logged.is_none_or(|said| now.since(said) >= NO_QUORUM_LOG_INTERVAL)
             && !self.machine.members.is_empty()
         {
             self.leadership.logged = Some(now);
@@ -72,9 +72,9 @@ impl RaftNode {
             address: address.clone(),
             votes: voters.contains(id),
             leads: *id == self.raw.raft.leader_id,
-            reachable: if self.leads() { self.is_heard(*id, now) } else { !faults.contains_key(id) },
-            silent: match (self.leads(), faults.get(id)) {
-                (true, _) if !self.is_heard(*id, now) => self.silence(*id, now),
+            reachable: if self.is_leader() { self.is_active(*id, now) } else { !faults.contains_key(id) },
+            silent: match (self.is_leader(), faults.get(id)) {
+                (true, _) if !self.is_active(*id, now) => self.silence(*id, now),
                 (false, Some((_, since))) => now.since(*since),
                 _ => Duration::ZERO,
             },
@@ -84,7 +84,7 @@ impl RaftNode {
     }
 
     /// The longest election timeout.
-    pub fn election(&self) -> Duration {
+    pub fn max_election_timeout(&self) -> Duration {
         self.timing.tick * u32::try_from(self.timing.election.1).unwrap_or(u32::MAX)
     }
 
@@ -103,8 +103,8 @@ impl RaftNode {
     }
 
     /// True if a member was heard within the last election timeout.
-    pub fn is_heard(&self, member: u64, now: Moment) -> bool {
-        self.is_heard_since(member, now - self.election())
+    pub fn is_active(&self, member: u64, now: Moment) -> bool {
+        self.is_heard_since(member, now - self.max_election_timeout())
     }
 
     /// True if a member was heard after `since`.

@@ -25,7 +25,7 @@ pub(crate) struct Ticks {
     counted: Moment,
     /// When this member wants to wake up.
     wake: Moment,
-    /// When [`RaftNode::care`] ran last.
+    /// When [`RaftNode::maintain`] ran last.
     cared: Moment,
 }
 
@@ -42,15 +42,15 @@ impl Ticks {
 
 impl RaftNode {
     /// Returns how long this member can sleep if it receives nothing.
-    pub fn rest(&mut self, now: Moment) -> Duration {
+    pub fn sleep_time(&mut self, now: Moment) -> Duration {
         let raft = &self.raw.raft;
         let ticks = match raft.state {
             _ if !self.pending.is_empty() => 1,
             StateRole::Leader => count(raft.heartbeat_timeout().saturating_sub(raft.heartbeat_elapsed())),
-            _ => self.left(),
+            _ => self.ticks_left(),
         };
         self.ticks.wake = self.ticks.counted + self.timing.tick * ticks.max(1);
-        if self.serves() {
+        if self.is_ready_leader() {
             let end = self.renewals.next_end(&self.machine, Moment::monotonic_raw());
             self.ticks.wake = end.map_or(self.ticks.wake, |end| self.ticks.wake.min(now + end));
         }
@@ -58,13 +58,13 @@ impl RaftNode {
     }
 
     /// The number of ticks until the next election, if the leader is not heard.
-    fn left(&self) -> u32 {
+    fn ticks_left(&self) -> u32 {
         let raft = &self.raw.raft;
         count(raft.randomized_election_timeout().saturating_sub(raft.election_elapsed))
     }
 
     /// Counts the time that has passed, and does what is due.
-    pub fn pass(&mut self, now: Moment) -> Result<(), RaftNodeError> {
+    pub fn advance(&mut self, now: Moment) -> Result<(), RaftNodeError> {
         let tick = self.timing.tick;
         let passed = now.since(self.ticks.counted).as_nanos() / tick.as_nanos().max(1);
         let mut passed = u32::try_from(passed).unwrap_or(u32::MAX);
@@ -73,13 +73,13 @@ impl RaftNode {
         } else {
             // This process was suspended or had no CPU. It may not have read yet what the leader has sent, so
             // wait one more tick before an election.
-            passed = passed.min(self.left().saturating_sub(1).max(1));
+            passed = passed.min(self.ticks_left().saturating_sub(1).max(1));
             self.ticks.counted = now;
         }
         for _ in 0..passed {
             self.raw.tick();
         }
-        if self.serves() {
+        if self.is_ready_leader() {
             for (lease, generation) in self.renewals.expired(&self.machine, Moment::monotonic_raw()) {
                 let command = self.command(RaftAction::Revoke { lease, generation: Some(generation) });
                 self.propose(&command)?;
@@ -87,21 +87,21 @@ impl RaftNode {
         }
         if now.since(self.ticks.cared) >= tick {
             self.ticks.cared = now;
-            self.care(now)?;
+            self.maintain(now)?;
         }
         Ok(())
     }
 
     /// Does what is needed from time to time.
-    fn care(&mut self, now: Moment) -> Result<(), RaftNodeError> {
-        if self.serves() {
-            self.tend(now)?;
+    fn maintain(&mut self, now: Moment) -> Result<(), RaftNodeError> {
+        if self.is_ready_leader() {
+            self.maintain_members(now)?;
         } else {
             // Only the leader hears from all voters.
-            self.transport.set_missed(0);
+            self.transport.set_silent_voters(0);
         }
         self.pending.expire(now, "the embedded store did not reach a quorum in time");
-        self.publish_presence(now);
+        self.publish_leader_state(now);
         Ok(())
     }
 }

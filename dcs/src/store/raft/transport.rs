@@ -152,15 +152,15 @@ impl Transport {
     /// Creates the greeting for a new connection.
     pub fn hello(&self) -> Result<Hello, LinkError> {
         let hello = Hello::new(self.introduction.borrow().cluster, self.member, self.address.clone())?;
-        Ok(hello.called(&self.name))
+        Ok(hello.with_name(&self.name))
     }
 
     /// Sets the number of voters that have been silent for a minute.
-    pub fn set_missed(&self, voters: usize) {
+    pub fn set_silent_voters(&self, voters: usize) {
         self.members.silent_voters.store(voters, Ordering::Relaxed);
     }
 
-    pub fn missed(&self) -> usize {
+    pub fn silent_voters(&self) -> usize {
         self.members.silent_voters.load(Ordering::Relaxed)
     }
 
@@ -176,7 +176,7 @@ impl Transport {
 
     /// Replaces the security settings after a reload.
     pub fn set_security(&self, security: Security) {
-        security.learn(&self.security().cluster());
+        security.set_cluster(&self.security().cluster());
         self.security.send_replace(Arc::new(security));
     }
 
@@ -193,7 +193,7 @@ impl Transport {
 
     /// Adds a member that has sent a Raft message, while this one is new and has no list of the members.
     /// It must be able to answer each leader: the first one can fail before it has sent the list.
-    pub fn meet(&self, them: &Hello) {
+    pub fn add_unknown_member(&self, them: &Hello) {
         let is_new = self.introduction.borrow().known.is_empty();
         let unknown = is_new && !self.others.borrow().contains_key(&them.member);
         if unknown && them.member != self.member {
@@ -336,8 +336,9 @@ mod tests {
         let new = Introduction { member: 1, cluster: 9, founders, list, known };
         let queues = (mpsc::channel(1).0, mpsc::channel(1).0);
         let transport = Transport::new((1, String::new(), address.to_string()), security, queues, new);
-        let meet =
-            |member: u64| transport.meet(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap());
+        let meet = |member: u64| {
+            transport.add_unknown_member(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap())
+        };
         let others = || transport.others.borrow().keys().copied().collect::<Vec<u64>>();
         (1..4).for_each(meet);
         assert_eq!(others(), [2, 3]);
