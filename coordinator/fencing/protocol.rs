@@ -27,7 +27,7 @@ pub const NONCE_FILE: &str = "nonce";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FencerCommand {
     /// Kills this instance at the deadline. If the fencer is already armed, the deadline changes
-    /// only as in [`Deadline::then`].
+    /// only as in [`Deadline::updated`].
     Arm {
         /// Number of the message.
         number: u64,

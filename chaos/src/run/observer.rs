@@ -87,9 +87,9 @@ async fn role(rest: SocketAddr) -> String {
         return "silent".to_owned();
     };
     let body = answer.json();
-    let faulted =
+    let field =
         |name: &str| body.get(name).and_then(serde_json::Value::as_str).unwrap_or_default().to_owned();
-    match (faulted("state").as_str(), faulted("role").as_str()) {
+    match (field("state").as_str(), field("role").as_str()) {
         ("running" | "streaming" | "in archive recovery", role) => match role {
             "primary" | "master" => "primary".to_owned(),
             other => other.to_owned(),

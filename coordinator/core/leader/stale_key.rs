@@ -93,7 +93,7 @@ pub fn key_obstacle(seen: &Observation, view: &ClusterView, control: &ControlDat
     // A server promoted a moment ago may not have a checkpoint on its new timeline yet.
     let last = view.history.as_ref().and_then(|rows| rows.last()?.leader.as_deref());
     // A restored backup may be older than the last failover. This was checked before the node took
-    // the lease (see `restored_backup::vacant`).
+    // the lease (see `restored_backup::without_leader`).
     let restored = control.recovery_signal && seen.holds_lease();
     let behind =
         !restored && !ran_as_standby(control) && own < cluster && last != Some(seen.me.name.as_str());

@@ -187,7 +187,7 @@ impl StoreState {
 pub struct SyncWrites {
     /// Revision of the last successful write. Older views do not show it.
     pub written: Option<Revision>,
-    /// The result of the last write is unknown: see `sync::primary::in_doubt`.
+    /// The result of the last write is unknown: see `sync::primary::is_write_pending`.
     pub uncertain: bool,
     /// Revision of the record that this write replaces; 0 if there was none.
     #[serde(default)]

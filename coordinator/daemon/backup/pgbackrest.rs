@@ -21,7 +21,7 @@ const MISSING: [u32; 2] = [1, 3];
 /// Status of `info`: the stanza has no backup yet.
 const EMPTY: u32 = 2;
 /// Time without an answer of the storage after which `info` tries again, in seconds. It tries four
-/// times, which must end within [`SHORT`].
+/// times, which must end within [`SHORT_TIMEOUT`].
 const IO_TIMEOUT: u32 = 20;
 /// How many damaged files are named, at most.
 const NAMED: usize = 10;

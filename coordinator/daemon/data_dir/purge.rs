@@ -62,7 +62,7 @@ pub(super) struct ToDelete {
     pub(super) inode: u64,
 }
 
-/// Proof that one entry may be deleted now. Only `removal_permit` creates it, `free` consumes it, and it
+/// Proof that one entry may be deleted now. Only `removal_permit` creates it, `delete` consumes it, and it
 /// expires after 30 seconds.
 #[derive(Debug)]
 pub struct PurgePermit {

@@ -33,7 +33,7 @@ pub fn persistent_identity(path: &Path) -> io::Result<(u64, u64)> {
     )?)
 }
 
-/// Like `lasting`, for an open file.
+/// Like `persistent_identity`, for an open file.
 pub(super) fn persistent_identity_of(open: &OwnedFd) -> io::Result<(u64, u64)> {
     let found = fstat(open)?;
     let system = match fstatvfs(open)?.f_fsid {
@@ -184,7 +184,7 @@ fn is_all_on(folder: &OwnedFd, device: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Deletes the directory with this file system and inode (`lasting`). Returns the freed bytes, or 0
+/// Deletes the directory with this file system and inode (`persistent_identity`). Returns the freed bytes, or 0
 /// if it does not exist.
 pub fn remove_tree(root: &Path, id: (u64, u64)) -> io::Result<u64> {
     let (Some(above), Some(name)) = (root.parent(), root.file_name()) else {

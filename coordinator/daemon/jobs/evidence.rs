@@ -231,7 +231,7 @@ pub async fn save_audit_position(context: &JobContext) {
     record_in_store(me, &context.settings.paths, &context.dcs, known).await;
 }
 
-/// Like `remember`. `known` is the line that the store has now.
+/// Like `save_audit_position`. `known` is the line that the store has now.
 pub async fn record_in_store(me: &NodeName, paths: &Paths, dcs: &Dcs, known: Option<&str>) {
     let of = paths.clone();
     let text = match run_blocking(move || journal::read(&of).map_err(std::io::Error::other)).await {

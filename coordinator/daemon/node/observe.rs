@@ -67,7 +67,7 @@ impl Node {
                 released: lease.released,
                 failover_due,
                 restored: None,
-            }, // Must be read after the lease, see `Failsafe::facts`.
+            }, // Must be read after the lease, see `Failsafe::observation`.
             failsafe: self.failsafe.observation(),
             sync: self.store.sync_writes,
             lease: lease.held,

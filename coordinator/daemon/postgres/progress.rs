@@ -294,7 +294,7 @@ fn is_archiver_running(paths: &Paths) -> bool {
     children(paths).map_or(true, |children| children.into_iter().any(|pid| has_title(pid, "archiver")))
 }
 
-/// Returns when the server has only waited for its standbys for the time `LINGER`.
+/// Returns when the server has only waited for its standbys for the time `STANDBY_WAIT_TIMEOUT`.
 pub(super) async fn wait_for_standby_timeout(paths: &Paths) {
     let mut quick_check = tokio::time::interval(STANDBY_WAIT_TIMEOUT / 4);
     let mut since = None;

@@ -6,23 +6,39 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::cluster::hosts::{Cut, Host, Port};
 use crate::cluster::net::Subnet;
 use crate::cluster::process;
 
-/// The relays of one cluster. They end when this is dropped.
+/// The host of a connection is searched after this time, or when a cut begins. The search is slow, and
+/// most connections end sooner. It cannot wait longer, because the process may be killed.
+const SEARCH_DELAY: Duration = Duration::from_millis(200);
+
+/// The relays of one cluster. They have their own thread, so that busy clients do not delay the network.
+/// They end when this is dropped.
 #[derive(Debug)]
 pub struct Relays {
     cuts: watch::Sender<BTreeSet<Cut>>,
-    _relays: JoinSet<()>,
+    thread: Option<(oneshot::Sender<()>, std::thread::JoinHandle<()>)>,
+}
+
+impl Drop for Relays {
+    /// Waits until the ports are closed, because the next cluster may use them.
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.thread.take() {
+            drop(stop);
+            let _ended = thread.join();
+        }
+    }
 }
 
 impl Relays {
@@ -30,9 +46,9 @@ impl Relays {
     ///
     /// # Errors
     /// If a port is in use.
-    pub async fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
+    pub fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         let (cuts, _) = watch::channel(BTreeSet::new());
-        let mut relays = JoinSet::new();
+        let mut relays = Vec::new();
         for host in all {
             let ports: &[Port] = match host {
                 Host::Node(_) => &[Port::Postgres, Port::Rest, Port::Store],
@@ -41,16 +57,25 @@ impl Relays {
             };
             for (port, number) in ports.iter().flat_map(|port| port.numbers().iter().map(|n| (*port, *n))) {
                 let front = SocketAddr::from((net.front(host.number()), number));
-                let listener = TcpListener::bind(front).await;
-                let listener = listener.with_context(|| format!("listen at {front}"))?;
+                let listener =
+                    std::net::TcpListener::bind(front).with_context(|| format!("listen at {front}"))?;
+                listener.set_nonblocking(true)?;
                 let back = SocketAddr::from((net.address(host.number()), number));
                 let proxy = net.address(Host::Proxy.number()).into();
                 let line =
                     RelayTarget { to: *host, port, back, proxy, dir: dir.to_owned(), all: all.to_vec() };
-                relays.spawn(serve(listener, line, cuts.subscribe()));
+                relays.push(serve(listener, line, cuts.subscribe()));
             }
         }
-        Ok(Self { cuts, _relays: relays })
+        let (stop, stopped) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let thread = std::thread::Builder::new().name("relays".into()).spawn(move || {
+            runtime.block_on(async {
+                let _running: JoinSet<()> = relays.into_iter().collect();
+                let _dropped = stopped.await;
+            });
+        })?;
+        Ok(Self { cuts, thread: Some((stop, thread)) })
     }
 
     /// Replaces the active cuts.
@@ -78,84 +103,108 @@ struct RelayTarget {
     all: Vec<Host>,
 }
 
-async fn serve(listener: TcpListener, line: RelayTarget, cuts: watch::Receiver<BTreeSet<Cut>>) {
+async fn serve(listener: std::net::TcpListener, target: RelayTarget, cuts: watch::Receiver<BTreeSet<Cut>>) {
+    let Ok(listener) = TcpListener::from_std(listener) else { return };
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => if let Ok((from, peer)) = accepted {
-                connections.spawn(pass(from, peer, line.clone(), cuts.clone()));
+            accepted = listener.accept() => if let (Ok((from, peer)), Ok(front)) = (accepted, listener.local_addr()) {
+                let (target, cuts) = (target.clone(), cuts.clone());
+                connections.spawn(RelayedConnection { peer, front, target, cuts, source: OnceCell::new() }.run(from));
             },
             Some(_) = connections.join_next() => {}
         }
     }
 }
 
-async fn pass(
-    from: TcpStream,
+/// One connection through a relay.
+struct RelayedConnection {
     peer: SocketAddr,
-    line: RelayTarget,
-    mut cuts: watch::Receiver<BTreeSet<Cut>>,
-) {
-    let Ok(front) = from.local_addr() else { return };
-    let source = if peer.ip() == line.proxy {
-        Host::Proxy
-    } else {
-        let (dir, all) = (line.dir.clone(), line.all.clone());
-        let found = tokio::task::spawn_blocking(move || owner(peer, front, &dir, &all)).await;
-        found.unwrap_or(Host::Clients)
-    };
-    let (out, back) =
-        (RelayDirection::of(source, line.to, line.port), RelayDirection::of(line.to, source, line.port));
-    // A new connection needs packets in both directions.
-    out.is_open(&mut cuts).await;
-    back.is_open(&mut cuts).await;
-    let Ok(to) = TcpStream::connect(line.back).await else { return };
-    if from.set_nodelay(true).and_then(|()| to.set_nodelay(true)).is_err() {
-        return;
-    }
-    let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
-    let there = carry(from_read, to_write, out, cuts.clone());
-    let again = carry(to_read, from_write, back, cuts);
-    // Each direction ends separately, as in TCP. An error ends both.
-    let _closed = tokio::try_join!(there, again);
+    front: SocketAddr,
+    target: RelayTarget,
+    cuts: watch::Receiver<BTreeSet<Cut>>,
+    /// The host that has opened it.
+    source: OnceCell<Host>,
 }
 
-async fn carry(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
-    way: RelayDirection,
-    mut cuts: watch::Receiver<BTreeSet<Cut>>,
-) -> std::io::Result<()> {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        let count = from.read(&mut buffer).await;
-        // If the connection is cut, its end is delayed too.
-        way.is_open(&mut cuts).await;
-        match count? {
-            0 => return to.shutdown().await,
-            count => to.write_all(buffer.get(..count).unwrap_or_default()).await?,
+/// One direction of a connection.
+#[derive(Debug, Clone, Copy)]
+enum RelayDirection {
+    ToServer,
+    ToClient,
+}
+
+impl RelayedConnection {
+    async fn run(self, from: TcpStream) {
+        let search = async {
+            let mut cuts = self.cuts.clone();
+            drop(tokio::time::timeout(SEARCH_DELAY, cuts.wait_for(|cuts| !cuts.is_empty())).await);
+            self.source().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            _closed = self.forward(from) => {}
+            () = search => {}
         }
     }
-}
 
-/// One direction between two hosts.
-#[derive(Debug, Clone, Copy)]
-struct RelayDirection {
-    whole: Cut,
-    part: Cut,
-}
-
-impl RelayDirection {
-    fn of(from: Host, to: Host, port: Port) -> Self {
-        Self { whole: Cut::one_way(from, to, None), part: Cut::one_way(from, to, Some(port)) }
+    async fn forward(&self, from: TcpStream) -> std::io::Result<()> {
+        // A new connection needs packets in both directions.
+        self.wait_until_open(RelayDirection::ToServer).await;
+        self.wait_until_open(RelayDirection::ToClient).await;
+        let to = TcpStream::connect(self.target.back).await?;
+        from.set_nodelay(true).and_then(|()| to.set_nodelay(true))?;
+        let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
+        let requests = self.copy(from_read, to_write, RelayDirection::ToServer);
+        let answers = self.copy(to_read, from_write, RelayDirection::ToClient);
+        // Each direction ends separately, as in TCP. An error ends both.
+        tokio::try_join!(requests, answers).map(drop)
     }
 
-    async fn is_open(&self, cuts: &mut watch::Receiver<BTreeSet<Cut>>) {
-        let open = |cuts: &BTreeSet<Cut>| !cuts.contains(&self.whole) && !cuts.contains(&self.part);
-        if cuts.wait_for(open).await.is_err() {
+    async fn copy(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        direction: RelayDirection,
+    ) -> std::io::Result<()> {
+        let mut buffer = vec![0; 64 * 1024];
+        loop {
+            let count = from.read(&mut buffer).await;
+            // If the connection is cut, its end is delayed too.
+            self.wait_until_open(direction).await;
+            match count? {
+                0 => return to.shutdown().await,
+                count => to.write_all(buffer.get(..count).unwrap_or_default()).await?,
+            }
+        }
+    }
+
+    async fn wait_until_open(&self, direction: RelayDirection) {
+        if self.cuts.borrow().is_empty() {
+            return;
+        }
+        let (from, to) = match direction {
+            RelayDirection::ToServer => (self.source().await, self.target.to),
+            RelayDirection::ToClient => (self.target.to, self.source().await),
+        };
+        let blocking = [Cut::one_way(from, to, None), Cut::one_way(from, to, Some(self.target.port))];
+        let mut cuts = self.cuts.clone();
+        if cuts.wait_for(|cuts| !blocking.iter().any(|cut| cuts.contains(cut))).await.is_err() {
             // The relays are ending, and this task with them.
             std::future::pending::<()>().await;
         }
+    }
+
+    async fn source(&self) -> Host {
+        let search = async || {
+            if self.peer.ip() == self.target.proxy {
+                return Host::Proxy;
+            }
+            let (peer, front, target) = (self.peer, self.front, self.target.clone());
+            let found = tokio::task::spawn_blocking(move || owner(peer, front, &target.dir, &target.all));
+            found.await.unwrap_or(Host::Clients)
+        };
+        *self.source.get_or_init(search).await
     }
 }
 
@@ -222,7 +271,7 @@ mod tests {
         let net = Subnet::take_for(crate::cluster::hosts::HostKind::Loopback).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let hosts = [Host::Node(0), Host::Clients];
-        let links = Relays::make(&net, &hosts, dir.path()).await.unwrap();
+        let links = Relays::make(&net, &hosts, dir.path()).unwrap();
         let back = TcpListener::bind((net.address(11), crate::cluster::net::POSTGRES)).await.unwrap();
         let mut client = TcpStream::connect((net.front(11), crate::cluster::net::POSTGRES)).await.unwrap();
         let (mut server, _) = back.accept().await.unwrap();

@@ -176,7 +176,7 @@ impl Hosts {
     pub async fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         match net.kind() {
             HostKind::Plain => Ok(Self::Plain),
-            HostKind::Loopback => Ok(Self::Relayed(loopback_relay::Relays::make(net, all, dir).await?)),
+            HostKind::Loopback => Ok(Self::Relayed(loopback_relay::Relays::make(net, all, dir)?)),
             HostKind::Namespaces => Ok(Self::Spaces(netns::Namespaces::make(net, all, dir).await?)),
         }
     }

@@ -258,7 +258,7 @@ impl Promises {
         let said = {
             let mut kept = self.state();
             // Check under the lock: a cycle then sees the lease or the promise (see
-            // `Failsafe::facts`).
+            // `Failsafe::observation`).
             if leads() {
                 return Err(PromiseRefusal::Leads);
             }
