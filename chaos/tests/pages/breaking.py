@@ -9,4 +9,4 @@ def run(machine):
     host.run("cd", user="reader")
     page = Page("operate/breaking.md")
     fill = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos", "30m": "20s"}
-    print(play(host, page.block("-- list") + page.block("-- gitlab-2017"), user="reader", fill=fill))
+    play(host, page.block("-- list") + page.block("-- gitlab-2017"), user="reader", fill=fill)

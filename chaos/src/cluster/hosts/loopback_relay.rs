@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,9 +15,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OnceCell, oneshot, watch};
 use tokio::task::JoinSet;
 
+use crate::cluster::hosts::socket_owners::SocketOwners;
 use crate::cluster::hosts::{Cut, Host, Port};
 use crate::cluster::net::Subnet;
-use crate::cluster::process;
 
 /// The host of a connection is searched after this time, or when a cut begins. The search is slow, and
 /// most connections end sooner. It cannot wait longer, because the process may be killed.
@@ -48,7 +48,7 @@ impl Relays {
     /// If a port is in use.
     pub fn make(net: &Subnet, all: &[Host], dir: &Path) -> anyhow::Result<Self> {
         let (cuts, _) = watch::channel(BTreeSet::new());
-        let mut relays = Vec::new();
+        let (mut relays, owners) = (Vec::new(), SocketOwners::new(dir, all));
         for host in all {
             let ports: &[Port] = match host {
                 Host::Node(_) => &[Port::Postgres, Port::Rest, Port::Store],
@@ -62,8 +62,7 @@ impl Relays {
                 listener.set_nonblocking(true)?;
                 let back = SocketAddr::from((net.address(host.number()), number));
                 let proxy = net.address(Host::Proxy.number()).into();
-                let line =
-                    RelayTarget { to: *host, port, back, proxy, dir: dir.to_owned(), all: all.to_vec() };
+                let line = RelayTarget { to: *host, port, back, proxy, owners: owners.clone() };
                 relays.push(serve(listener, line, cuts.subscribe()));
             }
         }
@@ -99,8 +98,7 @@ struct RelayTarget {
     back: SocketAddr,
     /// The address of HAProxy. It connects often, and this address identifies it without a search.
     proxy: IpAddr,
-    dir: PathBuf,
-    all: Vec<Host>,
+    owners: SocketOwners,
 }
 
 async fn serve(listener: std::net::TcpListener, target: RelayTarget, cuts: watch::Receiver<BTreeSet<Cut>>) {
@@ -200,71 +198,15 @@ impl RelayedConnection {
             if self.peer.ip() == self.target.proxy {
                 return Host::Proxy;
             }
-            let (peer, front, target) = (self.peer, self.front, self.target.clone());
-            let found = tokio::task::spawn_blocking(move || owner(peer, front, &target.dir, &target.all));
-            found.await.unwrap_or(Host::Clients)
+            self.target.owners.find(self.peer, self.front).await
         };
         *self.source.get_or_init(search).await
     }
 }
 
-/// The host whose process opened a connection. [`Host::Clients`] if no process of the cluster did.
-fn owner(peer: SocketAddr, front: SocketAddr, dir: &Path, all: &[Host]) -> Host {
-    let Some(inode) = inode(peer, front) else { return Host::Clients };
-    let wanted = format!("socket:[{inode}]");
-    let holds = |pid: &i32| {
-        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files
-            .filter_map(|file| std::fs::read_link(file.path()).ok())
-            .any(|link| link.as_os_str() == wanted.as_str())
-    };
-    // Find the host by the working directory of the process, which is fast. Check this process
-    // first, because it connects most often.
-    let own = i32::try_from(std::process::id()).unwrap_or_default();
-    if holds(&own) {
-        return Host::Clients;
-    }
-    let home = |pid: i32| {
-        let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
-        let first = cwd.strip_prefix(dir).ok()?.components().next()?;
-        all.iter().find(|host| first.as_os_str() == host.dir().as_str()).copied()
-    };
-    let at_home = process::all().into_iter().filter_map(|pid| Some((pid, home(pid)?)));
-    at_home.filter(|(pid, _)| holds(pid)).map(|(_, host)| host).next().unwrap_or(Host::Clients)
-}
-
-/// The inode of the socket at `local` that is connected to `remote`, from the kernel's table.
-fn inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    find_inode(&table, local, remote)
-}
-
-fn find_inode(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let (local, remote) = (written(local)?, written(remote)?);
-    let rows = table.lines().map(|row| row.split_whitespace().collect::<Vec<_>>());
-    let mut found =
-        rows.filter(|row| row.get(1) == Some(&local.as_str()) && row.get(2) == Some(&remote.as_str()));
-    found.next()?.get(9)?.parse().ok()
-}
-
-/// Formats an address as in `/proc/net/tcp`: hexadecimal, in the byte order of this machine.
-fn written(address: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(address) = address else { return None };
-    Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn finds_the_socket_of_a_connection() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
-                     0: 0100007F:0016 0B01407F:1538 01 00000000:00000000 00:00000000 00000000     0        0 4711 1 0\n";
-        let (local, remote) = (([127, 0, 0, 1], 22).into(), ([127, 64, 1, 11], 5432).into());
-        assert_eq!(find_inode(table, local, remote), Some(4711));
-        assert_eq!(find_inode(table, remote, local), None);
-    }
 
     #[tokio::test]
     async fn a_cut_line_is_silent_until_it_heals() {

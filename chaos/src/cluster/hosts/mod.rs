@@ -15,6 +15,7 @@ pub mod connect_probe;
 pub mod loopback_relay;
 pub mod netns;
 pub mod nftables;
+mod socket_owners;
 
 /// The kind of hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
