@@ -43,6 +43,7 @@ mod fencing;
 mod generate_config;
 mod harness;
 mod hooks;
+mod lasting_problems;
 mod lease_firewall;
 mod logins;
 mod lost_store_replies;

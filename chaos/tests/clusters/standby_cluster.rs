@@ -49,7 +49,8 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
             "host": hosts.join(","), "port": primary.postgres.port(), "primary_slot_name": "site",
             "restore_command": "/bin/false", "recovery_min_apply_delay": "100ms",
         },
-        "slots": {"here": {"type": "physical", "cluster_type": "standby"}, "there": {"type": "physical", "cluster_type": "primary"}},
+        "slots": {"here": {"type": "physical", "cluster_type": "standby"}, "there": {"type": "physical", "cluster_type": "primary"},
+            "feed": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
     });
     let site = Cluster::start(Spec { scope: "site".into(), ..Spec::new(HaProgram::Matriarch, 2) }.dcs(&dcs))
         .await
@@ -140,6 +141,12 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
         "there",
     )
     .await;
+    // The consumer of a logical slot has read from the other cluster. A new slot would skip changes.
+    site.wait_log(now, "or this was a standby cluster", TIMEOUT).await.unwrap();
+    assert_eq!(
+        now.cell("select count(*) from pg_replication_slots where slot_name = 'feed'").await.unwrap(),
+        "0"
+    );
     let history = now.get("/history").await.unwrap().json();
     assert!(history.as_array().is_some_and(|rows| !rows.is_empty()), "{history}");
     let role: Value = demoted.get("/patroni").await.unwrap().json();

@@ -429,6 +429,20 @@ mod tests {
     }
 
     #[test]
+    fn a_new_timeline_after_a_restore_is_no_failover() {
+        let events = |replaced: u32| {
+            let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
+            book.add_changes(&local(true, 1), Some(&view("n2", 1, &["n2"])), &[], None, at(0));
+            let last_restore =
+                Some(dcs::LastRestore { member: "n2".to_owned(), at: 0, replaced: Timeline(replaced) });
+            let after = ClusterView { last_restore, ..view("n2", 2, &["n2"]) };
+            book.add_changes(&local(true, 2), Some(&after), &[], None, at(1));
+            kinds(&book)
+        };
+        assert_eq!([events(1), events(7)], [["restore"], ["failover"]]);
+    }
+
+    #[test]
     fn a_daemon_that_ends_before_it_has_noted_a_failover_tells_it_later() {
         let mut book = EventQueue { scope: "demo".to_owned(), ..EventQueue::default() };
         book.add_changes(&local(false, 1), Some(&view("n1", 1, &["n1", "n2"])), &[], None, at(0));

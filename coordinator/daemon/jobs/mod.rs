@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use coordinator::{Job, JobOutcome, Task, Upstream};
 use dcs::{ClusterView, Dcs, Moment, RecordKey};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::jobs::point_in_time::Replacement;
@@ -63,6 +63,8 @@ pub struct JobContext {
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.
     pub retries: Retries,
+    /// Starts a cycle of the main loop, before the job has ended.
+    pub refresh: Arc<Notify>,
 }
 
 impl JobContext {

@@ -301,6 +301,8 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     if !context.untested {
         context.pgbouncers.note_writable();
     }
+    // The health checks must not wait for the disk while the configuration is written.
+    context.refresh.notify_one();
     if conf::write_async(&settings.paths, &settings.primary_conf()).await?.needs_reload() {
         start_stop::reload(postmaster)?;
     }

@@ -214,6 +214,7 @@ impl Node {
             replacement: None,
             untested: self.hooks.smoke_test.holds_clients(),
             retries: self.retries.clone(),
+            refresh: Arc::clone(&self.wakeup.refresh),
         }
     }
 
