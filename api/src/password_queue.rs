@@ -40,12 +40,12 @@ impl PasswordQueue {
         let (password, hash) = (password.to_owned(), known.cloned().unwrap_or_else(identity::of_no_password));
         // This is slow, so use another thread. Health checks are answered meanwhile. The thread keeps
         // the turn, because it goes on if the client closes the connection.
-        let fits = tokio::task::spawn_blocking(move || {
-            let fits = identity::matches_password(&password, &hash);
+        let is_valid = tokio::task::spawn_blocking(move || {
+            let is_valid = identity::matches_password(&password, &hash);
             drop((turn, place));
-            fits
+            is_valid
         });
-        Ok(fits.await.unwrap_or(false) && known.is_some())
+        Ok(is_valid.await.unwrap_or(false) && known.is_some())
     }
 
     /// A client that does not wait yet always gets a place. So many busy clients keep out no other.

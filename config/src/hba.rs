@@ -164,8 +164,8 @@ fn address_refusal<'a>(address: &str, rest: &mut impl Iterator<Item = &'a str>) 
                 return Some(format!("has the address {address:?}, which is no IP address with a mask"));
             }
         };
-        let fits = bits.parse::<u8>().is_ok_and(|bits| bits <= most);
-        return (!fits).then(|| format!("has the address {address:?}, whose mask is not 0 to {most}"));
+        let is_valid = bits.parse::<u8>().is_ok_and(|bits| bits <= most);
+        return (!is_valid).then(|| format!("has the address {address:?}, whose mask is not 0 to {most}"));
     }
     let ip = address.parse::<IpAddr>().ok()?;
     let mask = rest.next().and_then(|mask| mask.parse::<IpAddr>().ok());

@@ -68,8 +68,9 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
             let known = words.split(',').any(|word| word.eq_ignore_ascii_case(given));
             let or = if or_switch { "on, off, " } else { "" };
             let wanted = words.replace(',', ", ");
-            let fits = known || or_switch && quantity::switch(given).is_some();
-            (!fits).then(|| unreadable(format!("write one of {or}{}", wanted.trim_matches([',', ' ']))))?
+            let is_valid = known || or_switch && quantity::switch(given).is_some();
+            (!is_valid)
+                .then(|| unreadable(format!("write one of {or}{}", wanted.trim_matches([',', ' ']))))?
         }
         ParameterType::Number { whole, least, most, unit } => match quantity::in_unit(value, unit) {
             None => unreadable(format!("write {}", wanted_number(unit))),

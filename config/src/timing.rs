@@ -43,7 +43,7 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
     let patroni = config.ttl >= PATRONI;
     config.loop_wait = config.loop_wait.max(SECOND);
     config.retry_timeout = config.retry_timeout.max(if patroni { 3 * SECOND } else { SECOND / 2 });
-    let fits = config.loop_wait + 2 * config.retry_timeout <= config.ttl;
+    let is_valid = config.loop_wait + 2 * config.retry_timeout <= config.ttl;
     if patroni {
         fit_as_patroni(config);
     } else {
@@ -52,7 +52,7 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
     let adjusted = (config.loop_wait, config.retry_timeout);
     // Do not warn if only default values were adjusted.
     if adjusted != written && (tree.get("loop_wait").is_some() || tree.get("retry_timeout").is_some()) {
-        let found = match fits {
+        let found = match is_valid {
             true => format!(
                 "stands beside loop_wait {} and retry_timeout {}, of which one is too small",
                 shown(written.0),

@@ -76,9 +76,10 @@ impl PasswordHash {
         let salt = STANDARD_NO_PAD.decode(parts.next()?).ok()?;
         let hash = STANDARD_NO_PAD.decode(parts.next()?).ok()?;
         let whole = numbers.next().is_none() && parts.next().is_none();
-        let fits = (8..=MEMORY).contains(&memory) && (1..=16).contains(&passes) && (1..=4).contains(&lanes);
+        let is_valid =
+            (8..=MEMORY).contains(&memory) && (1..=16).contains(&passes) && (1..=4).contains(&lanes);
         let sizes = (8..=64).contains(&salt.len()) && (16..=64).contains(&hash.len()) && memory >= 8 * lanes;
-        (whole && fits && sizes).then_some(Self { memory, passes, lanes, salt, hash })
+        (whole && is_valid && sizes).then_some(Self { memory, passes, lanes, salt, hash })
     }
 }
 

@@ -60,9 +60,9 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     // A Patroni member that agreed and now refuses has forgotten its answer, and may lead itself.
     // Then stop at once.
     let forgot = |name: &&NodeName| {
-        leaves.get(*name).is_some_and(|leave| {
-            let given = leave.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
-            given && matches!(leave.said, FailsafeReply::Refused(_))
+        leaves.get(*name).is_some_and(|promise_answer| {
+            let given = promise_answer.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
+            given && matches!(promise_answer.said, FailsafeReply::Refused(_))
         })
     };
     let counts =
@@ -76,8 +76,8 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         circle.iter().filter(|name| is_due(seen, leaves.get(**name))).copied().cloned().collect();
     let mut memory = memory.clone();
     let mut steps = Vec::new();
-    let alone = records.iter().all(|record| record.promises_needed() == 0);
-    let pause = if alone { request_interval(seen) } else { Duration::ZERO };
+    let needs_no_promise = records.iter().all(|record| record.promises_needed() == 0);
+    let pause = if needs_no_promise { request_interval(seen) } else { Duration::ZERO };
     if let Some((sent, span)) = sufficient_promises(seen, &records, epoch)
         && is_newer(memory.lease.promises, (epoch, sent), pause)
     {
@@ -157,9 +157,10 @@ fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause
 }
 
 /// Returns what is missing from this member: a refusal or no answer.
-fn missing_promise(name: &NodeName, leave: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
-    let given = leave.is_some_and(|leave| leave.given.is_some_and(|given| given.epoch == epoch));
-    match leave.map(|leave| &leave.said) {
+fn missing_promise(name: &NodeName, promise_answer: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
+    let given = promise_answer
+        .is_some_and(|promise_answer| promise_answer.given.is_some_and(|given| given.epoch == epoch));
+    match promise_answer.map(|promise_answer| &promise_answer.said) {
         Some(FailsafeReply::Refused(why)) => Some(alloc::format!("{name} does not ({why})")),
         Some(FailsafeReply::Promised) if given => None,
         _ => Some(alloc::format!("{name} has not answered")),
@@ -231,7 +232,7 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
     let vote = seen.failsafe.votes.get(name).and_then(|vote| vote.given);
     let vote =
         vote.is_some_and(|vote| vote.epoch >= epoch && seen.now.since(vote.sent) < seen.settings.ttl / 2);
-    let promise = seen.failsafe.leaves.get(name).and_then(|leave| leave.given);
+    let promise = seen.failsafe.leaves.get(name).and_then(|promise_answer| promise_answer.given);
     vote || promise.is_some_and(|given| {
         given.epoch == epoch && !given.forgetful && seen.now.since(given.sent) < given.span / 2
     })

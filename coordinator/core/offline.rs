@@ -46,8 +46,8 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
 fn advance_slots(seen: &Observation, memory: &Memory) -> Option<Decision> {
     failsafe::own_promise(seen)?;
     let changes = slots::advance_in_failsafe_mode(seen, &seen.failsafe.slots);
-    let lately = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
-    if changes.is_empty() || lately {
+    let is_recent = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
+    if changes.is_empty() || is_recent {
         return None;
     }
     let mut memory = memory.clone();

@@ -34,10 +34,10 @@ pub fn unlisted(
     view: &ClusterView,
     since: Moment,
 ) -> BTreeSet<NodeName> {
-    let worth = |name: &&NodeName| {
+    let is_worth_asking = |name: &&NodeName| {
         **name != seen.me.name && !view.members.contains_key(*name) && !has_recent_answer(seen, name, since)
     };
-    memory.election.members.union(&memory.election.former_members).filter(worth).cloned().collect()
+    memory.election.members.union(&memory.election.former_members).filter(is_worth_asking).cloned().collect()
 }
 
 /// Returns the members that were asked and did not answer.

@@ -19,11 +19,11 @@ use crate::task::Task;
 pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step> {
     let view = seen.view();
     // The view is older than the lease, so it does not show the number that was reserved with it.
-    let unseen = view.revision.0 < epoch.0;
+    let is_view_older = view.revision.0 < epoch.0;
     let above = highest_used(seen, memory, Some(epoch));
-    let above = if unseen { skip_timelines(seen, above) } else { above };
+    let above = if is_view_older { skip_timelines(seen, above) } else { above };
     let next = Timeline(above.0.saturating_add(1));
-    let claimed = unseen || (view.epoch == Some(epoch) && view.claim.timeline >= next);
+    let claimed = is_view_older || (view.epoch == Some(epoch) && view.claim.timeline >= next);
     let claim = Step::ClaimTimeline(TimelineClaim { after: view.claim.revision, timeline: next });
     let promote = Step::Begin(Task::Promote { epoch, above });
     (!claimed).then_some(claim).into_iter().chain([promote]).collect()
@@ -34,16 +34,16 @@ pub fn promotion(seen: &Observation, memory: &Memory, epoch: Epoch) -> Vec<Step>
 /// over if this node fails.
 pub fn acquire_steps(seen: &Observation, memory: &Memory) -> Vec<Step> {
     let view = seen.view();
-    let told = seen.store.restored.is_none()
+    let is_record_trusted = seen.store.restored.is_none()
         || candidate::sync_record(seen, &view).is_some()
         || view
             .sync
             .as_ref()
             .is_some_and(|sync| candidate::is_only_candidate(&sync.value, seen.me.name.as_str()));
-    let waits = !told && primary::mode(seen) != SynchronousMode::Off;
+    let must_write_sync = !is_record_trusted && primary::mode(seen) != SynchronousMode::Off;
     let guard = view.sync.as_ref().map(|sync| sync.revision);
-    let alone = waits.then(|| primary::record_without_standbys(seen, guard, None));
-    alone.into_iter().chain([acquire_step(seen, memory)]).collect()
+    let write_sync = must_write_sync.then(|| primary::record_without_standbys(seen, guard, None));
+    write_sync.into_iter().chain([acquire_step(seen, memory)]).collect()
 }
 
 /// Returns the step that takes the free lease and reserves a timeline number. If the leader dies
@@ -53,8 +53,9 @@ pub fn acquire_step(seen: &Observation, memory: &Memory) -> Step {
     // for old data.
     let used = highest_used(seen, memory, None).max(memory.store.known.timeline);
     // The leader of a standby cluster creates no timeline. It reserves one when it is promoted.
-    let makes = !seen.is_primary() && seen.settings.standby_cluster.is_none();
-    let timeline = if !makes { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
+    let creates_timeline = !seen.is_primary() && seen.settings.standby_cluster.is_none();
+    let timeline =
+        if !creates_timeline { used } else { Timeline(skip_timelines(seen, used).0.saturating_add(1)) };
     let timeline = timeline.max(first_timeline(seen, memory));
     Step::Acquire(TimelineClaim { after: seen.view().claim.revision, timeline })
 }
@@ -75,8 +76,8 @@ fn first_timeline(seen: &Observation, memory: &Memory) -> Timeline {
 /// gap depends on the node name, so that two nodes choose different numbers.
 fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
     let sum: u32 = seen.me.name.as_str().bytes().map(u32::from).sum();
-    let many = if seen.store.restored.is_some() { 8 + sum.wrapping_mul(7) % 29 } else { 0 };
-    Timeline(used.0.saturating_add(many))
+    let gap = if seen.store.restored.is_some() { 8 + sum.wrapping_mul(7) % 29 } else { 0 };
+    Timeline(used.0.saturating_add(gap))
 }
 
 /// Returns the highest timeline number that is used or reserved, without the reservation of

@@ -132,8 +132,8 @@ fn update_members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
     if election.members_complete && certain {
         list_members(election, view);
     }
-    let told = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
-    election.highest_timeline = election.highest_timeline.max(told);
+    let highest = timeline::highest_in_view(view, seen.lease.map(|held| held.epoch));
+    election.highest_timeline = election.highest_timeline.max(highest);
 }
 
 /// Updates the list of members. Removed members are remembered, because one of them may have led

@@ -74,15 +74,15 @@ impl Recorder {
         let (queue, decisions) = sync_channel(QUEUE);
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
-        let ring = RecorderFiles::new(dir, size, header);
-        let desk = RecorderThread { ring, lost: Arc::clone(&lost), complained: false, retries };
+        let files = RecorderFiles::new(dir, size, header);
+        let desk = RecorderThread { ring: files, lost: Arc::clone(&lost), complained: false, retries };
         let before = recollection.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             desk.run(&decisions, &before);
             drop(end);
         })?;
-        let way = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
-        Ok(Self { recollection, way, ..Self::default() })
+        let channel = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
+        Ok(Self { recollection, way: channel, ..Self::default() })
     }
 
     /// Records a decision if it differs from the previous one.
@@ -100,10 +100,10 @@ impl Recorder {
         };
         self.recollection.add(entry.clone());
         self.last = Some(decision.clone());
-        let Some(way) = &self.way else { return };
+        let Some(channel) = &self.way else { return };
         let recorded = RecordedDecision { observation, memory, decision: decision.clone() };
-        if way.queue.as_ref().is_none_or(|queue| queue.try_send((entry, recorded)).is_err()) {
-            way.lost.fetch_add(1, Ordering::Relaxed);
+        if channel.queue.as_ref().is_none_or(|queue| queue.try_send((entry, recorded)).is_err()) {
+            channel.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -30,9 +30,9 @@ impl CgroupKiller {
     /// # Errors
     /// If the thread cannot be started.
     pub fn start() -> io::Result<Self> {
-        let (tell, told) = sync_channel(16);
-        thread::Builder::new().name("groups".to_owned()).stack_size(STACK).spawn(move || serve(&told))?;
-        Ok(Self(tell))
+        let (sender, receiver) = sync_channel(16);
+        thread::Builder::new().name("groups".to_owned()).stack_size(STACK).spawn(move || serve(&receiver))?;
+        Ok(Self(sender))
     }
 
     /// Sets the postmaster of the control group to kill.
@@ -46,10 +46,10 @@ impl CgroupKiller {
     }
 }
 
-fn serve(told: &Receiver<CgroupMessage>) {
+fn serve(receiver: &Receiver<CgroupMessage>) {
     let mut group = None;
-    while let Ok(word) = told.recv() {
-        match word {
+    while let Ok(message) = receiver.recv() {
+        match message {
             CgroupMessage::Guard(postmaster) => group = postmaster.and_then(Cgroup::of),
             // If there is no control group, the event loop kills the processes one by one.
             CgroupMessage::Strike => drop(group.take().map(|group| group.kill())),

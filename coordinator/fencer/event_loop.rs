@@ -251,9 +251,9 @@ impl FencerState {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
-            let said = recvmsg(daemon, &mut [IoSliceMut::new(buffer)], &mut control, flags);
-            let said = match said {
-                Ok(said) if said.bytes > 0 => said.bytes,
+            let received = recvmsg(daemon, &mut [IoSliceMut::new(buffer)], &mut control, flags);
+            let received = match received {
+                Ok(received) if received.bytes > 0 => received.bytes,
                 Err(rustix::io::Errno::AGAIN) => return true,
                 Err(rustix::io::Errno::INTR) => continue,
                 Ok(_) | Err(_) => return false,
@@ -262,7 +262,7 @@ impl FencerState {
                 RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
                 _ => None,
             });
-            if let Some(order) = buffer.get(..said).and_then(FencerCommand::decode) {
+            if let Some(order) = buffer.get(..received).and_then(FencerCommand::decode) {
                 self.handle_command(order, descriptor, daemon);
             }
         }
@@ -339,7 +339,7 @@ impl FencerState {
 
     /// Kills the instance if its deadline has passed.
     fn kill_if_expired(&mut self, daemon: Option<&OwnedFd>) {
-        let Some((deadline, home)) = &self.armed else { return };
+        let Some((deadline, data_dir)) = &self.armed else { return };
         let due = *deadline;
         let now = Now::read();
         // Kill the instance shortly before the watchdog would reset the host.
@@ -357,7 +357,7 @@ impl FencerState {
         });
         self.has_killed |= struck;
         // If something cannot be killed, the next round tries again.
-        if let Ok(mut killed) = kill(home, KILL_ATTEMPT_TIMEOUT) {
+        if let Ok(mut killed) = kill(data_dir, KILL_ATTEMPT_TIMEOUT) {
             // All processes may have ended before the scan could count them.
             killed.processes = killed.processes.max(u64::from(std::mem::take(&mut self.has_killed)));
             self.record_kill(due, killed, daemon);
@@ -367,11 +367,13 @@ impl FencerState {
     /// The processes that still run without their postmaster. Empty if the postmaster runs, because
     /// then the server takes no writes or should continue.
     fn leftover_processes(&self) -> Vec<(u32, u64)> {
-        let (Some((_, home)), Some(postmaster)) = (&self.armed, &self.postmaster) else { return Vec::new() };
+        let (Some((_, data_dir)), Some(postmaster)) = (&self.armed, &self.postmaster) else {
+            return Vec::new();
+        };
         if !has_ended(postmaster) || !(self.watchdog.is_open() || self.firewall.is_installed()) {
             return Vec::new();
         }
-        let found = ProcessScan::of(home, DirectoryMatch::Path, &BTreeSet::new());
+        let found = ProcessScan::of(data_dir, DirectoryMatch::Path, &BTreeSet::new());
         let members = found.map(|scan| scan.members).unwrap_or_default();
         members.into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?.started))).collect()
     }

@@ -67,18 +67,18 @@ impl Firewall {
     /// # Errors
     /// If the thread cannot be started.
     pub fn start() -> io::Result<Self> {
-        let (tell, told) = channel();
+        let (sender, receiver) = channel();
         let (end, ended) = channel();
         let state = Arc::new(AtomicU64::new(FirewallState::Off.encode()));
         let changed = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (theirs, bell) = (Arc::clone(&state), Arc::clone(&changed));
         let work = move || {
             let _end: Sender<()> = end;
-            serve(&told, &theirs, &bell);
+            serve(&receiver, &theirs, &bell);
         };
         thread::Builder::new().name("firewall".to_owned()).stack_size(STACK).spawn(work)?;
         let again = Moment::default();
-        Ok(Self { tell, state, changed, filter: None, installed: false, served: None, again, ended })
+        Ok(Self { tell: sender, state, changed, filter: None, installed: false, served: None, again, ended })
     }
 
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.
@@ -146,9 +146,9 @@ impl Firewall {
         let _ = self.ended.recv_timeout(EXIT_TIMEOUT);
     }
 
-    fn send(&self, word: FirewallMessage) {
+    fn send(&self, message: FirewallMessage) {
         // This cannot fail, because the thread runs as long as the sender exists.
-        let _ = self.tell.send(word);
+        let _ = self.tell.send(message);
     }
 }
 
@@ -166,12 +166,12 @@ pub fn test() -> i32 {
     tested.map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)
 }
 
-fn serve(told: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd) {
+fn serve(receiver: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd) {
     let tables = Nftables::open();
     let mut current = None;
-    while let Ok(word) = told.recv() {
+    while let Ok(message) = receiver.recv() {
         let done = match &tables {
-            Ok(tables) => apply(tables, word, &mut current),
+            Ok(tables) => apply(tables, message, &mut current),
             Err(error) => Err(io::Error::from_raw_os_error(error.raw_os_error().unwrap_or(libc::EIO))),
         };
         let now = done.unwrap_or_else(|error| {
@@ -186,10 +186,10 @@ fn serve(told: &Receiver<FirewallMessage>, state: &AtomicU64, changed: &OwnedFd)
 
 fn apply(
     tables: &Nftables,
-    word: FirewallMessage,
+    message: FirewallMessage,
     current: &mut Option<FirewallPort>,
 ) -> io::Result<FirewallState> {
-    match word {
+    match message {
         FirewallMessage::Test(filter) => tables.test(&filter).map(|()| FirewallState::Usable),
         FirewallMessage::Remove(filter) => {
             *current = None;

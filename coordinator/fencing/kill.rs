@@ -59,13 +59,13 @@ pub struct Killed {
 /// # Errors
 /// If processes are left after `limit`, or cannot be found or killed. The caller must then try
 /// again.
-pub fn kill(home: &DataDirIdentity, limit: Duration) -> Result<Killed, ProcessError> {
+pub fn kill(data_dir: &DataDirIdentity, limit: Duration) -> Result<Killed, ProcessError> {
     let end = Moment::now() + limit;
     let mut killed = Killed::default();
     let mut sessions = BTreeSet::new();
     for by in [DirectoryMatch::Path, DirectoryMatch::Identity] {
         loop {
-            let scan = ProcessScan::of(home, by, &sessions)?;
+            let scan = ProcessScan::of(data_dir, by, &sessions)?;
             sessions.extend(scan.members.iter().copied());
             let (roots, others): (Vec<u32>, Vec<u32>) =
                 scan.members.iter().partition(|pid| scan.is_root(**pid));

@@ -86,7 +86,7 @@ impl ProcessScan {
     /// # Errors
     /// If the process table cannot be read.
     pub fn of(
-        home: &DataDirIdentity,
+        data_dir: &DataDirIdentity,
         by: DirectoryMatch,
         led_before: &BTreeSet<u32>,
     ) -> Result<Self, ProcessError> {
@@ -99,7 +99,7 @@ impl ProcessScan {
             // Safety rule: this process and init never belong to the instance.
             let pid = name.to_str().and_then(|name| name.parse::<u32>().ok());
             let Some(pid) = pid.filter(|pid| *pid != 1 && *pid != std::process::id()) else { continue };
-            match home.work_of(pid, by) {
+            match data_dir.work_of(pid, by) {
                 ProcessKind::Server => drop(servers.insert(pid)),
                 ProcessKind::Script => drop(scripts.insert(pid)),
                 ProcessKind::Other => {}

@@ -17,15 +17,15 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Replaces the last known state of each member by its own answer.
 pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberList) {
-    let said = join_all(member_list.members.iter().map(|member| reported_status(rest, member))).await;
-    let at = |said: &Value, key: &str| said.pointer(key).and_then(Value::as_u64).map(Lsn);
-    let end = said.iter().flatten().filter_map(|said| at(said, "/xlog/location")).max();
-    for (member, said) in member_list.members.iter_mut().zip(&said) {
-        let Some(said) = said else {
+    let answers = join_all(member_list.members.iter().map(|member| reported_status(rest, member))).await;
+    let at = |answers: &Value, key: &str| answers.pointer(key).and_then(Value::as_u64).map(Lsn);
+    let end = answers.iter().flatten().filter_map(|answers| at(answers, "/xlog/location")).max();
+    for (member, answers) in member_list.members.iter_mut().zip(&answers) {
+        let Some(answers) = answers else {
             mark_silent(member);
             continue;
         };
-        let text = |key: &str| said.get(key).and_then(Value::as_str);
+        let text = |key: &str| answers.get(key).and_then(Value::as_str);
         let role = text("role").unwrap_or_default();
         let leads = matches!(role, "primary" | "master" | "standby_leader");
         if leads != member.is_leader() {
@@ -40,10 +40,10 @@ pub async fn update_from_members(rest: &MemberClient, member_list: &mut MemberLi
         }
         let streams = text("replication_state").filter(|_| !leads);
         member.state = streams.or(text("state")).unwrap_or("unknown").to_owned();
-        let timeline = said.get("timeline").and_then(Value::as_u64);
+        let timeline = answers.get("timeline").and_then(Value::as_u64);
         member.timeline = timeline.and_then(|timeline| u32::try_from(timeline).ok());
         let place = |key: &str| {
-            let known = at(said, key).filter(|lsn| *lsn != Lsn(0));
+            let known = at(answers, key).filter(|lsn| *lsn != Lsn(0));
             (!leads).then(|| LsnAndLag(known.map(|lsn| (lsn.to_string(), end.unwrap_or(lsn).ahead_of(lsn)))))
         };
         (member.wal.receive, member.wal.replay) =
@@ -57,20 +57,23 @@ pub async fn single_member(rest: &MemberClient, url: &str) -> Option<ListedMembe
     let unnamed =
         ListedMember { api_url: Some(url.to_owned()), role: "unknown".to_owned(), ..ListedMember::default() };
     let answer = rest.ask(url, Method::GET, "patroni", None, MEMBER_TIMEOUT).await.ok()?;
-    let said: Value = serde_json::from_str(&answer.body).ok()?;
-    let text = |key: &str| said.pointer(key).and_then(Value::as_str).map(str::to_owned);
+    let document: Value = serde_json::from_str(&answer.body).ok()?;
+    let text = |key: &str| document.pointer(key).and_then(Value::as_str).map(str::to_owned);
     Some(ListedMember { name: text("/patroni/name")?, state: text("/state").unwrap_or_default(), ..unnamed })
 }
 
 /// Adds data that is not in the store: the progress of a copy, and actions that fail repeatedly.
 pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
     let asked = member_list.members.iter_mut().map(|member| async {
-        let said = reported_status(rest, member).await;
-        let own = |key: &str| said.as_ref().and_then(|said| said.get("patroni")?.get(key));
+        let reported = reported_status(rest, member).await;
+        let own = |key: &str| reported.as_ref().and_then(|reported| reported.get("patroni")?.get(key));
         let copying = own("copying").filter(|_| member.state == "creating replica");
         member.copying = copying.and_then(Value::as_str).map(str::to_owned);
         member.is_second_primary = !member.is_leader()
-            && said.as_ref().and_then(|said| said.get("role")).is_some_and(|role| role == "primary");
+            && reported
+                .as_ref()
+                .and_then(|reported| reported.get("role"))
+                .is_some_and(|role| role == "primary");
         member.retrying = retrying::read(own("retrying"));
     });
     join_all(asked).await;
@@ -80,10 +83,10 @@ pub async fn complete(rest: &MemberClient, member_list: &mut MemberList) {
 async fn reported_status(rest: &MemberClient, member: &ListedMember) -> Option<Value> {
     let answer =
         rest.ask(member.api_url.as_deref()?, Method::GET, "patroni", None, MEMBER_TIMEOUT).await.ok()?;
-    let said: Value = serde_json::from_str(&answer.body).ok()?;
+    let document: Value = serde_json::from_str(&answer.body).ok()?;
     // Ignore the answer if another member now uses this URL.
-    let name = said.pointer("/patroni/name").and_then(Value::as_str);
-    name.is_none_or(|name| name == member.name).then_some(said)
+    let name = document.pointer("/patroni/name").and_then(Value::as_str);
+    name.is_none_or(|name| name == member.name).then_some(document)
 }
 
 /// Marks a member that does not answer. Its last known role may be wrong, so it no longer counts as

@@ -113,21 +113,21 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("asking for approvals");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let told = called(access, member, Method::GET, "approvals", None, 200).await;
-        tally.count(told.is_ok());
-        match told {
-            Ok(told) => {
-                if let Some(off) = told.get("unprotected").filter(|off| !off.is_null()) {
+        let document = called(access, member, Method::GET, "approvals", None, 200).await;
+        tally.count(document.is_ok());
+        match document {
+            Ok(document) => {
+                if let Some(off) = document.get("unprotected").filter(|off| !off.is_null()) {
                     note(format!("{}: deletion protection is off until {}", member.name, text(off, "until")));
                 }
-                if let Some(agreed) = told.get("lose").filter(|agreed| !agreed.is_null()) {
+                if let Some(agreed) = document.get("lose").filter(|agreed| !agreed.is_null()) {
                     note(format!(
                         "{}: until {} reinit may move unreplicated data into the quarantine",
                         member.name,
                         text(agreed, "until")
                     ));
                 }
-                rows.extend(requests(&told).iter().map(|request| row(&member.name, request)));
+                rows.extend(requests(&document).iter().map(|request| row(&member.name, request)));
             }
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
@@ -151,9 +151,9 @@ async fn agree(
     ticket: &str,
     force: &ForceArg,
 ) -> anyhow::Result<()> {
-    let told = called(access, member, Method::GET, "approvals", None, 200).await?;
+    let document = called(access, member, Method::GET, "approvals", None, 200).await?;
     let fitting: Vec<&Value> =
-        requests(&told).iter().filter(|request| text(request, "ticket").starts_with(ticket)).collect();
+        requests(&document).iter().filter(|request| text(request, "ticket").starts_with(ticket)).collect();
     let request = match fitting[..] {
         [one] => one,
         [] => bail!("{} has no such request: see matriarchctl approvals list", member.name),
@@ -163,9 +163,9 @@ async fn agree(
     for key in shown {
         note(format!("{key}: {}", text(request, key)));
     }
-    let said =
+    let reply =
         ["ticket", "act", "place", "object"].map(|key| (key.to_owned(), Value::from(text(request, key))));
-    let mut body = serde_json::Map::from_iter(said);
+    let mut body = serde_json::Map::from_iter(reply);
     if text(request, "takes") == "confirm" {
         let question = format!("The three words that the log of {} shows", member.name);
         body.insert("words".to_owned(), Value::from(prompt(&question, None, TYPE)?));
@@ -176,8 +176,8 @@ async fn agree(
     say(format!("{}: {}", member.name, text(&done, "outcome")))
 }
 
-fn requests(told: &Value) -> &[Value] {
-    told.get("requests").and_then(Value::as_array).map_or(&[], Vec::as_slice)
+fn requests(document: &Value) -> &[Value] {
+    document.get("requests").and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 fn text<'a>(of: &'a Value, key: &str) -> &'a str {

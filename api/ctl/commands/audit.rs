@@ -61,12 +61,12 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("reading the audit");
     let mut acts = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let told = of(access, member).await;
-        tally.count(told.is_ok());
-        match told {
+        let log = of(access, member).await;
+        tally.count(log.is_ok());
+        match log {
             Ok(text) => {
-                let AuditVerdict { acts: mut told, breaks, .. } = journal::verify(&text, None);
-                acts.append(&mut told);
+                let AuditVerdict { acts: mut log, breaks, .. } = journal::verify(&text, None);
+                acts.append(&mut log);
                 if let Some(first) = breaks.first() {
                     note(format!("{}: {first}; see matriarchctl audit verify", member.name));
                 }
@@ -132,8 +132,8 @@ async fn check(
 
 /// Returns the text of a member's audit log.
 async fn of(access: &ClusterAccess, member: &ListedMember) -> anyhow::Result<String> {
-    let told = list::ask(access, member, "audit").await?;
-    match told.get("journal").and_then(Value::as_str) {
+    let document = list::ask(access, member, "audit").await?;
+    match document.get("journal").and_then(Value::as_str) {
         Some(text) => Ok(text.to_owned()),
         None => bail!("it keeps no audit: it runs Patroni, or an older version"),
     }

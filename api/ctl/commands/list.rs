@@ -117,8 +117,8 @@ pub async fn history(access: &ClusterAccess, format: OutputFormat) -> anyhow::Re
         }
     }
     let columns = ["TL", "LSN", "Reason", "Timestamp", "New Leader"].map(str::to_owned).to_vec();
-    let sheet = OutputTable { title: String::new(), columns, rows, sparse: false };
-    say(sheet.write(format, "\t"))
+    let output_table = OutputTable { title: String::new(), columns, rows, sparse: false };
+    say(output_table.write(format, "\t"))
 }
 
 /// `dsn`.

@@ -36,10 +36,10 @@ impl ListLayout {
 #[must_use]
 pub fn write(member_list: &MemberList, cluster: &str, extended: bool, shape: ListLayout) -> String {
     let table = shape.is_table();
-    let sheet = member_table(member_list, cluster, extended, shape, table);
+    let output_table = member_table(member_list, cluster, extended, shape, table);
     let text = match shape {
-        ListLayout::Tree => sheet.table(false),
-        ListLayout::Rows(format) => sheet.write(format, "\t"),
+        ListLayout::Tree => output_table.table(false),
+        ListLayout::Rows(format) => output_table.write(format, "\t"),
     };
     if table { format!("{text}{}", notes(member_list)) } else { text }
 }

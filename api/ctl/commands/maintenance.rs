@@ -219,7 +219,7 @@ async fn await_clones(
     tally: &mut FailureCount,
 ) -> anyhow::Result<()> {
     let mut shown = 0;
-    let mut told: BTreeMap<&str, (Moment, String)> = BTreeMap::new();
+    let mut progress: BTreeMap<&str, (Moment, String)> = BTreeMap::new();
     while !left.is_empty() {
         if shown != left.len() {
             shown = left.len();
@@ -232,13 +232,14 @@ async fn await_clones(
             let answer = ask_member(access, member, Method::GET, "patroni", None, REQUEST_TIMEOUT).await;
             let body = answer.ok().and_then(|answer| serde_json::from_str::<Value>(&answer.body).ok());
             let word = |path: &str| body.as_ref()?.pointer(path)?.as_str();
-            let (heard, far) = told.entry(&member.name).or_insert_with(|| (Moment::now(), String::new()));
+            let (last_answer, far) =
+                progress.entry(&member.name).or_insert_with(|| (Moment::now(), String::new()));
             if body.is_some() {
-                *heard = Moment::now();
+                *last_answer = Moment::now();
             }
             match (word("/state"), word("/patroni/copy_failed")) {
                 // The member may be restarting, so keep waiting.
-                (None, _) if Moment::now().since(*heard) > SILENCE_TIMEOUT => {
+                (None, _) if Moment::now().since(*last_answer) > SILENCE_TIMEOUT => {
                     say(format!(
                         "{} has not answered for {} minutes: look at its log",
                         member.name,

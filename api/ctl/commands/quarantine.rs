@@ -108,12 +108,16 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let mut tally = FailureCount::new("asking for the quarantine");
     let mut rows = Vec::new();
     for member in select::named(&seen.member_list, access.cluster(), names, RoleArg::Any)? {
-        let told = ask(access, member, "quarantine").await.and_then(|told| {
-            let told = told.context("it has no quarantine")?;
-            told.get("entries").and_then(Value::as_array).cloned().context("its answer has another format")
+        let document = ask(access, member, "quarantine").await.and_then(|document| {
+            let document = document.context("it has no quarantine")?;
+            document
+                .get("entries")
+                .and_then(Value::as_array)
+                .cloned()
+                .context("its answer has another format")
         });
-        tally.count(told.is_ok());
-        match told {
+        tally.count(document.is_ok());
+        match document {
             Ok(entries) => rows.extend(entries.iter().map(|entry| row(&member.name, entry))),
             Err(error) => note(format!("{}: {error:#}", member.name)),
         }
@@ -130,13 +134,13 @@ fn row(member: &str, entry: &Value) -> Vec<Cell> {
 }
 
 async fn show(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {
-    let told =
+    let document =
         ask(access, member, &format!("quarantine/{entry}")).await.with_context(|| member.name.clone())?;
-    let Some(told) = told else {
+    let Some(document) = document else {
         bail!("the quarantine of {} has no entry {entry:?}: see matriarchctl quarantine list", member.name);
     };
-    let text = format!("member: {}\n{}", member.name, config::yaml(&told).trim_end());
-    report::result(|| told.clone(), text)
+    let text = format!("member: {}\n{}", member.name, config::yaml(&document).trim_end());
+    report::result(|| document.clone(), text)
 }
 
 async fn restore(access: &ClusterAccess, member: &ListedMember, entry: &str) -> anyhow::Result<()> {

@@ -44,14 +44,14 @@ pub async fn query(access: &ClusterAccess, wanted: &QueryArgs) -> anyhow::Result
                 Some(open) => open,
                 None => QuerySession::open(access, wanted, password.as_deref()).await?,
             };
-            let sheet = open.run(&sql).await?;
+            let output_table = open.run(&sql).await?;
             // After an error, select the member again, because the leader may have changed.
             session = Some(open);
-            anyhow::Ok(sheet)
+            anyhow::Ok(output_table)
         };
         match round.await {
-            Ok(sheet) if sheet.columns.is_empty() => {}
-            Ok(sheet) => say(sheet.write(wanted.format, &wanted.delimiter))?,
+            Ok(output_table) if output_table.columns.is_empty() => {}
+            Ok(output_table) => say(output_table.write(wanted.format, &wanted.delimiter))?,
             // With `--watch`, continue after an error.
             Err(error) if interval.is_some() => note(format!("{} {error:#}", time::stamp(false))),
             Err(error) => return Err(error),
@@ -136,25 +136,25 @@ impl QuerySession {
             Ok(statement) => statement.columns().iter().map(|column| column.type_().clone()).collect(),
             Err(_) => Vec::new(),
         };
-        let mut sheet = OutputTable::default();
+        let mut output_table = OutputTable::default();
         let answers = self.client.simple_query(sql).await.map_err(error_text);
         for answer in answers.with_context(|| format!("{} refused the SQL", self.member))? {
             match answer {
                 SimpleQueryMessage::RowDescription(columns) => {
-                    sheet.columns = columns.iter().map(|column| column.name().to_owned()).collect();
-                    sheet.rows.clear();
+                    output_table.columns = columns.iter().map(|column| column.name().to_owned()).collect();
+                    output_table.rows.clear();
                 }
                 SimpleQueryMessage::Row(row) => {
                     let cell = |index: usize| match row.try_get(index) {
                         Ok(Some(text)) => cell(text, types.get(index)),
                         _ => Cell::Tree(Value::Null),
                     };
-                    sheet.rows.push((0..row.len()).map(cell).collect());
+                    output_table.rows.push((0..row.len()).map(cell).collect());
                 }
                 _ => {}
             }
         }
-        Ok(sheet)
+        Ok(output_table)
     }
 }
 

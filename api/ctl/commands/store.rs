@@ -170,7 +170,7 @@ async fn remove(dcs: &Dcs, member: &StoreMember, below_quorum: bool) -> anyhow::
     for _ in 0..TRIES {
         let lost = match dcs.remove_store_member(&member.id.to_string(), below_quorum).await {
             Err(StoreError::Unknown(lost)) => lost,
-            told => return Ok(told?),
+            reply => return Ok(reply?),
         };
         note(format!("no answer ({lost}): looking whether {} is still a member", member.address));
         if dcs.store_members().await?.iter().all(|one| one.id != member.id) {

@@ -39,7 +39,7 @@ pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result
     }
     let seen = access.read_state().await?;
     let names: Vec<String> = wanted.member.iter().cloned().collect();
-    let mut told: Vec<MemberDecision> = Vec::new();
+    let mut decisions: Vec<MemberDecision> = Vec::new();
     let (mut asked, mut silent) = (0, 0);
     for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
         asked += 1;
@@ -50,7 +50,7 @@ pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result
             serde_json::from_value::<Vec<DecisionSummary>>(history).context("its answer has another format")
         });
         match entries {
-            Ok(entries) => told.extend(entries.into_iter().map(|entry| (member.name.clone(), entry))),
+            Ok(entries) => decisions.extend(entries.into_iter().map(|entry| (member.name.clone(), entry))),
             Err(error) => {
                 silent += 1;
                 note(format!("{}: no answer: {error:#}", member.name));
@@ -63,7 +63,7 @@ pub async fn history(access: &ClusterAccess, wanted: &WhyArgs) -> anyhow::Result
         );
     }
     let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
-    show_history(told, wanted, title)
+    show_history(decisions, wanted, title)
 }
 
 /// `why --file`: prints the decisions from a node's files.
@@ -88,17 +88,17 @@ pub fn of_file(file: &Path, wanted: &WhyArgs) -> anyhow::Result<()> {
     show_history(told, wanted, title)
 }
 
-fn show_history(mut told: Vec<MemberDecision>, wanted: &WhyArgs, title: String) -> anyhow::Result<()> {
-    told.sort_by(|(_, a), (_, b)| a.at.cmp(&b.at));
+fn show_history(mut decisions: Vec<MemberDecision>, wanted: &WhyArgs, title: String) -> anyhow::Result<()> {
+    decisions.sort_by(|(_, a), (_, b)| a.at.cmp(&b.at));
     // Each member returned the requested number, so there may be too many in total.
-    let over = wanted.last.map_or(0, |_| told.len().saturating_sub(wanted.last()));
-    told.drain(..over);
-    let lost: u64 = told.iter().map(|(_, entry)| entry.lost).sum();
+    let over = wanted.last.map_or(0, |_| decisions.len().saturating_sub(wanted.last()));
+    decisions.drain(..over);
+    let lost: u64 = decisions.iter().map(|(_, entry)| entry.lost).sum();
     if lost > 0 {
         note(format!("{lost} decisions in this time were not recorded: the disk did not take them in"));
     }
     let pretty = wanted.format == OutputFormat::Pretty;
-    let rows = told.into_iter().map(|(name, entry)| {
+    let rows = decisions.into_iter().map(|(name, entry)| {
         let at = if pretty { time::local(&entry.at) } else { entry.at };
         vec![
             Cell::text(at),
@@ -109,8 +109,8 @@ fn show_history(mut told: Vec<MemberDecision>, wanted: &WhyArgs, title: String) 
         ]
     });
     let columns = ["Time", "Member", "Because", "Steps", "Quiet cycles before"].map(str::to_owned).to_vec();
-    let sheet = OutputTable { title, columns, rows: rows.collect(), sparse: true };
-    say(sheet.write(wanted.format, "\t"))
+    let output_table = OutputTable { title, columns, rows: rows.collect(), sparse: true };
+    say(output_table.write(wanted.format, "\t"))
 }
 
 /// `why`.
@@ -123,9 +123,9 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
     let mut rows = Vec::new();
     let mut silent = 0;
     for member in select::named(&seen.member_list, access.cluster(), &names, RoleArg::Any)? {
-        let told = list::ask(access, member, "why").await;
-        let because = told.as_ref().ok().and_then(|body| body.get("because")).and_then(Value::as_str);
-        match (&told, because) {
+        let answer = list::ask(access, member, "why").await;
+        let because = answer.as_ref().ok().and_then(|body| body.get("because")).and_then(Value::as_str);
+        match (&answer, because) {
             (Ok(body), Some(because)) => rows.push((member, because.to_owned(), Some(body.clone()))),
             (Ok(_), None) => {
                 silent += 1;
@@ -153,13 +153,13 @@ pub async fn why(access: &ClusterAccess, only: Option<&str>, format: OutputForma
         columns.push("Retrying");
         cells.iter_mut().zip(retrying).for_each(|(row, cell)| row.push(cell));
     }
-    let sheet = OutputTable {
+    let output_table = OutputTable {
         title: format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity),
         columns: columns.into_iter().map(str::to_owned).collect(),
         rows: cells,
         sparse: true,
     };
-    say(sheet.write(format, "\t"))?;
+    say(output_table.write(format, "\t"))?;
     store::warn_about_silent_voters(&access.store_members().await);
     if silent == rows.len() {
         bail!("no member could say why");
@@ -180,12 +180,12 @@ fn reasons(
     // The member's own answer comes first. With a problem of its host it publishes `nofailover`, and the
     // leader sees only that.
     let own = body.and_then(|body| body.get("obstacles")?.get(&member.name));
-    let told = [own, obstacles.get(&member.name)];
-    let obstacle = match told.into_iter().flatten().find_map(Value::as_str) {
+    let sources = [own, obstacles.get(&member.name)];
+    let obstacle = match sources.into_iter().flatten().find_map(Value::as_str) {
         _ if body.is_none() => SILENT,
         _ if member.is_leader() => "",
         Some(text) => text,
-        None if told.iter().any(Option::is_some) => "nothing",
+        None if sources.iter().any(Option::is_some) => "nothing",
         None => "",
     };
     let steps = body.and_then(|body| body.get("steps")?.as_array());

@@ -101,8 +101,10 @@ fn number(text: &str) -> bool {
     let signed = exponent.strip_prefix(['-', '+']);
     let exponent_fits = signed.is_some_and(|e| !e.is_empty() && e.chars().all(decimal));
     let Some((whole, part)) = mantissa.split_once('.') else { return false };
-    let fits = |p: &str| p.is_empty() || all(p, decimal);
-    exponent_fits && fits(part) && (leads && fits(whole) || whole.is_empty() && part.starts_with(decimal))
+    let is_valid = |p: &str| p.is_empty() || all(p, decimal);
+    exponent_fits
+        && is_valid(part)
+        && (leads && is_valid(whole) || whole.is_empty() && part.starts_with(decimal))
 }
 
 fn timestamp(text: &str) -> bool {

@@ -265,7 +265,7 @@ pub fn candidate_has_space(seen: &Observation) -> bool {
 pub fn obstacles_text(seen: &Observation) -> String {
     let view = seen.view();
     let others = view.members.keys().filter(|name| **name != seen.me.name);
-    let said: Vec<String> = others
+    let texts: Vec<String> = others
         .map(|name| match obstacle_of_peer(seen, &view, name, false) {
             Some(obstacle) => alloc::format!("{name}: {obstacle}"),
             None => match switchover_obstacle(seen, name) {
@@ -274,7 +274,7 @@ pub fn obstacles_text(seen: &Observation) -> String {
             },
         })
         .collect();
-    if said.is_empty() { String::from("there is no other member") } else { said.join("; ") }
+    if texts.is_empty() { String::from("there is no other member") } else { texts.join("; ") }
 }
 
 /// True if another member answered recently and could lead if its Postgres ran.

@@ -26,11 +26,13 @@ pub fn later_timeline_of_member(seen: &Observation) -> Option<Obstacle> {
     let own = seen.timeline();
     // After a store reset, the highest timeline that a member remembers counts too, because its
     // server may not run yet.
-    let told = seen.store.restored.is_some();
+    let store_restored = seen.store.restored.is_some();
     seen.peers.iter().find_map(|(member, peer)| match &peer.answer {
         PeerReply::Answered(_, answer) => {
-            let timeline =
-                answer.timeline.max(answer.known.filter(|_| told)).filter(|theirs| *theirs > own)?;
+            let timeline = answer
+                .timeline
+                .max(answer.known.filter(|_| store_restored))
+                .filter(|theirs| *theirs > own)?;
             Some(Obstacle::LaterTimeline { member: member.clone(), timeline })
         }
         _ => None,

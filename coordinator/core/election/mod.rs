@@ -136,18 +136,20 @@ fn compete_for_lease(seen: &Observation, mut memory: Memory, view: &ClusterView)
     if let Some(until) = race_backoff_end(seen, &memory).filter(|_| failover.is_none()) {
         return Decision::wait(seen, memory, Reason::PrimaryStillWrites).wake_by(until);
     }
-    let open = members_to_ask(seen, &memory, view);
-    if !open.is_empty() {
+    let to_ask = members_to_ask(seen, &memory, view);
+    if !to_ask.is_empty() {
         // While the members are asked again, show the result of their last answers as the reason.
         let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
-        return Decision::act(seen, memory, because, ask(seen, open));
+        return Decision::act(seen, memory, because, ask(seen, to_ask));
     }
     // If the requested candidate does not take the lease within one `ttl`, ignore the request.
-    let patient =
+    let within_first_ttl =
         memory.election.lease_free_since.is_some_and(|since| seen.now.since(since) < seen.settings.ttl);
     let verdict = wait_for_named_candidate(seen, view, failover)
-        .filter(|_| patient)
-        .or_else(|| store_rollback::outdated_timeline(seen, &memory, view, patient).map(Reason::NotEligible))
+        .filter(|_| within_first_ttl)
+        .or_else(|| {
+            store_rollback::outdated_timeline(seen, &memory, view, within_first_ttl).map(Reason::NotEligible)
+        })
         .or_else(|| better_candidate(seen, view).map(Reason::NotEligible))
         // A member that the store does not list may still be a primary: one that uses another store.
         .or_else(|| primary_alive(seen).or_else(|| primary_silent(seen, &memory)).map(Reason::NotEligible))
@@ -174,15 +176,15 @@ fn wait_after_store_rollback(
     view: &ClusterView,
     obstacle: Obstacle,
 ) -> Decision {
-    let mut open = memory.store.possible_leaders.names.clone();
-    open.retain(|name| {
+    let mut to_ask = memory.store.possible_leaders.names.clone();
+    to_ask.retain(|name| {
         matches!(obstacle, Obstacle::PossibleLeader(_))
             && !has_recent_answer(seen, name, seen.now - MAX_ANSWER_AGE)
     });
     let because = Reason::NotEligible(
         store_rollback::member_with_later_timeline(seen, &memory, view).unwrap_or(obstacle),
     );
-    let asked = ask(seen, open);
+    let asked = ask(seen, to_ask);
     Decision::act(seen, memory, because, asked).wake_by(seen.now + MAX_ANSWER_AGE)
 }
 
@@ -210,14 +212,14 @@ fn race_backoff_end(seen: &Observation, memory: &Memory) -> Option<Moment> {
 /// Takes the lease because an operator named this node. Its WAL position is not compared, but
 /// another member must not answer as a primary.
 pub fn acquire_as_named_candidate(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
-    let mut open = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
+    let mut to_ask = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
     let asks = |name: &NodeName| {
         candidate::sync_record(seen, view)
             .is_some_and(|record| candidate::is_in_record(record, name.as_str()))
     };
-    open.retain(|name| asks(name) || view.members.get(name).is_some_and(dcs::Member::takes_writes));
-    if !open.is_empty() {
-        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, open));
+    to_ask.retain(|name| asks(name) || view.members.get(name).is_some_and(dcs::Member::takes_writes));
+    if !to_ask.is_empty() {
+        return Decision::act(seen, memory, Reason::AskOthers, ask(seen, to_ask));
     }
     match primary_alive(seen).or_else(|| primary_silent(seen, &memory)) {
         Some(obstacle) => {
@@ -281,13 +283,13 @@ fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstacle> 
         let theirs = answer.position.unwrap_or_default();
         // Compare positions only on the same timeline: WAL that an old leader wrote after its
         // replacement is not part of the cluster's history (F102).
-        let later = answer.timeline.unwrap_or(timeline);
-        if later < timeline {
+        let their_timeline = answer.timeline.unwrap_or(timeline);
+        if their_timeline < timeline {
             continue;
         }
-        if later > timeline {
+        if their_timeline > timeline {
             if obstacle_of_peer(seen, view, name, false).is_none() {
-                return Some(Obstacle::LaterTimeline { member: name.clone(), timeline: later });
+                return Some(Obstacle::LaterTimeline { member: name.clone(), timeline: their_timeline });
             }
             continue;
         }

@@ -174,14 +174,14 @@ pub fn is_cut_off(seen: &Observation) -> Option<bool> {
         return Some(false);
     }
     let view = seen.view();
-    let mut heard = 1;
+    let mut confirmations = 1;
     for name in view.members.keys().filter(|name| **name != seen.me.name) {
         let peer = seen.peers.get(name).filter(|peer| seen.now.since(peer.asked) < CUT_OFF * 2)?;
         match peer.answer {
-            PeerReply::Answered(..) => heard += 1,
+            PeerReply::Answered(..) => confirmations += 1,
             PeerReply::Nothing => {}
             PeerReply::Waiting => return None,
         }
     }
-    Some(heard * 2 <= view.members.len())
+    Some(confirmations * 2 <= view.members.len())
 }

@@ -31,20 +31,20 @@ pub fn waits_for_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<
 pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
     let because = Reason::VanishedHandOver(what.into());
     if !candidates::has_candidate(seen) {
-        let alone = |obstacles| Reason::VanishedAlone { what: what.into(), obstacles };
-        return wait_for_candidate(seen, memory, because, alone);
+        let without_candidate = |obstacles| Reason::VanishedAlone { what: what.into(), obstacles };
+        return wait_for_candidate(seen, memory, because, without_candidate);
     }
     memory.intent = Some(StopIntent::GiveUp(because.clone()));
     step_down::stop(seen, memory, because, StopMode::Fast)
 }
 
 /// Keeps a primary running although its data directory has a problem, because no other member can
-/// lead yet. When all members were asked, the reason is `alone` with the obstacle of each.
+/// lead yet. When all members were asked, the reason is `without_candidate` with the obstacle of each.
 pub fn wait_for_candidate(
     seen: &Observation,
     memory: Memory,
     asking: Reason,
-    alone: impl FnOnce(String) -> Reason,
+    without_candidate: impl FnOnce(String) -> Reason,
 ) -> Decision {
     let (mut memory, mut steps) = (memory, Vec::from_iter(peers::ask_again(seen, POLL_INTERVAL)));
     // Keep the sync record current, because it decides which members may lead.
@@ -55,7 +55,7 @@ pub fn wait_for_candidate(
         steps.extend(primary::next_steps(seen, &mut memory, &seen.view(), held.epoch, running).steps);
     }
     let because = match peers::all_asked(seen, POLL_INTERVAL * 3) {
-        true => alone(candidates::obstacles_text(seen)),
+        true => without_candidate(candidates::obstacles_text(seen)),
         false => asking,
     };
     Decision::act(seen, memory, because, steps).wake_by(seen.now + POLL_INTERVAL)

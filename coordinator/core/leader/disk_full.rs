@@ -22,8 +22,8 @@ const MIN_HANDOVER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Hands leadership to a member that has free disk space, if there is one.
 pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
-    let lately = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < MIN_HANDOVER_INTERVAL);
-    if !seen.storage.disk.full || lately || !candidates::candidate_has_space(seen) {
+    let is_recent = memory.lease.released_at.is_some_and(|at| seen.now.since(at) < MIN_HANDOVER_INTERVAL);
+    if !seen.storage.disk.full || is_recent || !candidates::candidate_has_space(seen) {
         return None;
     }
     let intent = StopIntent::HandOver { revision: None, candidate: None, since: seen.now };

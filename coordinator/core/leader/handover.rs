@@ -91,8 +91,8 @@ pub fn next_step(
         *since = stopped;
     }
     let view = seen.view();
-    let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
-    Decision::act(seen, memory, Reason::WaitForCandidate, ask(seen, open)).wake_by(seen.now + POLL_INTERVAL)
+    let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
+    Decision::act(seen, memory, Reason::WaitForCandidate, ask(seen, to_ask)).wake_by(seen.now + POLL_INTERVAL)
 }
 
 /// Returns a member that can lead and has this server's last checkpoint: the named candidate, or

@@ -34,10 +34,10 @@ fn voters_on_old_leader(seen: &Observation, memory: &Memory, view: &ClusterView)
             .and_then(|answer| answer.epochs.replicates_from)
             .is_none_or(|epoch| epoch == held.epoch)
     };
-    let (turned, turning): (BTreeSet<&NodeName>, BTreeSet<&NodeName>) =
+    let (switched, on_old_leader): (BTreeSet<&NodeName>, BTreeSet<&NodeName>) =
         voters(seen, view).partition(replicates_from_epoch);
-    let enough = u32::try_from(turned.len()).unwrap_or(u32::MAX) >= votes_needed(seen, view);
-    if enough { BTreeSet::new() } else { turning.into_iter().cloned().collect() }
+    let enough = u32::try_from(switched.len()).unwrap_or(u32::MAX) >= votes_needed(seen, view);
+    if enough { BTreeSet::new() } else { on_old_leader.into_iter().cloned().collect() }
 }
 
 /// What a standby whose node holds the lease must do before its promotion.
@@ -96,9 +96,9 @@ pub fn check(seen: &Observation, memory: &Memory, view: &ClusterView) -> Promoti
         }
         None => {}
     }
-    let turning = voters_on_old_leader(seen, memory, view);
-    if !turning.is_empty() {
-        return PromotionCheck::WaitForVoters(turning);
+    let on_old_leader = voters_on_old_leader(seen, memory, view);
+    if !on_old_leader.is_empty() {
+        return PromotionCheck::WaitForVoters(on_old_leader);
     }
     PromotionCheck::AllowedAfter(primary::record_without_standbys(
         seen,

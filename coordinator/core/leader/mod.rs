@@ -152,8 +152,8 @@ fn handle_unreadable_data(seen: &Observation, memory: Memory, why: &str) -> Deci
         return crash::release_without_data(seen, memory, why);
     }
     let asking = Reason::UnreadableData(String::from(why));
-    let alone = |obstacles| Reason::UnreadableAlone { why: String::from(why), obstacles };
-    data_dir_missing::wait_for_candidate(seen, memory, asking, alone)
+    let without_candidate = |obstacles| Reason::UnreadableAlone { why: String::from(why), obstacles };
+    data_dir_missing::wait_for_candidate(seen, memory, asking, without_candidate)
 }
 
 /// Repairs the control file of a running primary: a checkpoint writes it again from the server's

@@ -70,14 +70,14 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
         return replica::restart_with_larger_limits(seen, &memory);
     }
     let view = seen.view();
-    let right = may_promote::check(seen, &memory, &view);
-    if matches!(right, PromotionCheck::Allowed | PromotionCheck::AllowedAfter(_))
+    let check = may_promote::check(seen, &memory, &view);
+    if matches!(check, PromotionCheck::Allowed | PromotionCheck::AllowedAfter(_))
         && let Some(decision) = resume::stop_standby(seen, &memory, epoch)
     {
         return decision;
     }
     let promote = timeline::promotion(seen, &memory, epoch);
-    match right {
+    match check {
         PromotionCheck::Allowed => Decision::act(seen, memory, Reason::PromoteWithLease, promote),
         PromotionCheck::AllowedAfter(step) => {
             memory.sync.replaced_record = ReplacedSyncRecord::note(seen, &memory, &view);
@@ -93,9 +93,9 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
         PromotionCheck::WaitForVoters(mut turning) => {
             let held = memory.lease.held_since.map_or(Duration::ZERO, |since| seen.now.since(since));
             let pause = (held / 5).max(FIRST_POLL_INTERVAL);
-            let lately =
+            let is_recent =
                 |name: &NodeName| seen.peers.get(name).is_some_and(|peer| seen.now.since(peer.asked) < pause);
-            turning.retain(|name| !lately(name));
+            turning.retain(|name| !is_recent(name));
             let asked = match peers::ask(seen, turning) {
                 Some(Step::Ask(names)) if held >= DETACH_REQUEST_DELAY => Some(Step::AskToDetach(names)),
                 asked => asked,

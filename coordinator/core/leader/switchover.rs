@@ -66,16 +66,16 @@ pub fn handle_request(
         let why = String::from("in a paused cluster a candidate must be named");
         return clear(Reason::StaleFailover(why));
     }
-    let lately = |since: Moment| seen.now.since(since) < STREAMING_TIMEOUT * 2;
-    let weighed = memory
+    let is_recent = |since: Moment| seen.now.since(since) < STREAMING_TIMEOUT * 2;
+    let waiting = memory
         .leader
         .waiting_switchover
-        .filter(|(asked, since)| *asked == failover.revision && lately(*since));
-    let readied = memory
+        .filter(|(asked, since)| *asked == failover.revision && is_recent(*since));
+    let checkpoints = memory
         .leader
         .switchover_checkpoints
-        .filter(|ready| ready.request == failover.revision && lately(ready.ended));
-    match is_due(seen, failover, weighed.is_some() || readied.is_some()) {
+        .filter(|ready| ready.request == failover.revision && is_recent(ready.ended));
+    match is_due(seen, failover, waiting.is_some() || checkpoints.is_some()) {
         Ok(true) => {}
         Ok(false) => return None,
         Err(why) => return clear(Reason::StaleFailover(String::from(why))),
@@ -83,20 +83,20 @@ pub fn handle_request(
     if memory.leader.failed_switchover == Some(failover.revision) {
         return clear(Reason::HandOverImpossible(String::from("it was tried and given up")));
     }
-    if readied.is_some() && is_checkpoint_running(seen) {
+    if checkpoints.is_some() && is_checkpoint_running(seen) {
         return None;
     }
     let view = seen.view();
     // Ignore answers from before this request: a member that was stopped or behind then may be
     // ready now.
-    let since = weighed.map_or(seen.now, |(_, since)| since);
+    let since = waiting.map_or(seen.now, |(_, since)| since);
     let mut memory = memory.clone();
     memory.leader.waiting_switchover = Some((failover.revision, since));
-    let open = without_recent_answer(seen, &view, since);
-    if !open.is_empty() {
-        return Some(Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open)));
+    let to_ask = without_recent_answer(seen, &view, since);
+    if !to_ask.is_empty() {
+        return Some(Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask)));
     }
-    let waited = seen.now.since(readied.map_or(since, |ready| ready.ended.max(since)));
+    let waited = seen.now.since(checkpoints.map_or(since, |ready| ready.ended.max(since)));
     let obstacles = why_impossible(seen, request);
     let arrives = match &obstacles {
         Some(_) => waited < CANDIDATE_READY_TIMEOUT && candidate_is_ready_soon(seen, request),
@@ -104,33 +104,33 @@ pub fn handle_request(
     };
     let lacking = slots_left_behind(seen, request);
     match obstacles {
-        None if lacking.is_some() && readied.is_none() && waited < SLOT_SYNC_TIMEOUT => {
-            let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
-            let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open));
+        None if lacking.is_some() && checkpoints.is_none() && waited < SLOT_SYNC_TIMEOUT => {
+            let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
+            let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask));
             Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
-        None if lacking.is_some() && readied.is_none() => {
+        None if lacking.is_some() && checkpoints.is_none() => {
             clear(Reason::HandOverImpossible(lacking.unwrap_or_default()))
         }
         None if !arrives && !candidate_streams(seen, request) => clear(Reason::HandOverImpossible(
             String::from("no member that could take over streams from here, so none would get the last WAL"),
         )),
         _ if arrives => {
-            let open = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
-            let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, open));
+            let to_ask = without_recent_answer(seen, &view, seen.now - POLL_INTERVAL);
+            let decision = Decision::act(seen, memory, Reason::AskCandidates, ask(seen, to_ask));
             Some(decision.wake_by(seen.now + POLL_INTERVAL))
         }
         // Continue with the normal cycle: it updates the sync record, which the checkpoint may have
         // delayed.
         Some(_)
-            if readied.is_some()
+            if checkpoints.is_some()
                 && waited < CANDIDATE_READY_TIMEOUT
                 && candidate_is_not_synchronous(seen, request) =>
         {
             None
         }
         Some(why) => clear(Reason::HandOverImpossible(why)),
-        None => run_checkpoint(seen, &memory, failover, readied)
+        None => run_checkpoint(seen, &memory, failover, checkpoints)
             .or_else(|| Some(begin_handover(seen, &memory, failover.revision, request.candidate.clone()))),
     }
 }
@@ -268,15 +268,15 @@ fn slots_left_behind(seen: &Observation, request: &Failover) -> Option<String> {
         return None;
     }
     let view = seen.view();
-    let mut told = Vec::new();
+    let mut texts = Vec::new();
     for name in candidates(seen, &view, request) {
         match (obstacle_of_peer(seen, &view, name, false), slots::left_behind(seen, &view, name)) {
             (Some(_), _) => {}
             (None, lacking) if lacking.is_empty() => return None,
-            (None, lacking) => told.push(slots::left_behind_text(name.as_str(), &lacking)),
+            (None, lacking) => texts.push(slots::left_behind_text(name.as_str(), &lacking)),
         }
     }
-    (!told.is_empty()).then(|| told.join("; "))
+    (!texts.is_empty()).then(|| texts.join("; "))
 }
 
 /// True if a candidate that can take over streams from this server. Always true in a standby

@@ -34,10 +34,10 @@ pub fn upkeep(
     }
     // Timeline 1 has no history to write.
     let first = running.timeline.0 <= 1 && view.history.is_none();
-    let lately = memory.leader.history_written.is_some_and(|(timeline, at)| {
+    let is_recent = memory.leader.history_written.is_some_and(|(timeline, at)| {
         timeline == running.timeline && seen.now.since(at) < HISTORY_RETRY_PAUSE
     });
-    if view.timeline() != running.timeline && running.timeline.0 > 0 && !first && !lately {
+    if view.timeline() != running.timeline && running.timeline.0 > 0 && !first && !is_recent {
         memory.leader.history_written = Some((running.timeline, seen.now));
         steps.push(Step::WriteHistory);
     }

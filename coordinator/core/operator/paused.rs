@@ -103,13 +103,13 @@ fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
         _ => None,
     };
     let system_id = seen.postgres.running.as_ref().map(|running| running.system_id).or(on_disk);
-    let fits = match view.initialize {
+    let is_same_cluster = match view.initialize {
         dcs::Initialize::Done(cluster) => Some(cluster) == system_id,
         _ => true,
     };
     // After a failed promotion, wait for the operator.
     let failed = memory.last_failure(|task| matches!(task, Task::Promote { .. })).is_some();
-    if !fits || !seen.me.may_lead() || (failed && !seen.is_primary()) {
+    if !is_same_cluster || !seen.me.may_lead() || (failed && !seen.is_primary()) {
         return Decision::wait(seen, memory, Reason::Paused);
     }
     let named_standby = named == Some(seen.me.name.as_str()) && seen.standby().is_some();

@@ -42,8 +42,8 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         // The server may continue to start without the job. Stop it before the lease is released.
         let mut memory = memory.clone();
         memory.intent = Some(StopIntent::GiveUp(because.clone()));
-        let told = request_id(&job.task).map(|id| Step::Answer(id, RequestReply::RestartFailed));
-        return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(told)));
+        let reply_step = request_id(&job.task).map(|id| Step::Answer(id, RequestReply::RestartFailed));
+        return Some(Decision::act(seen, memory, because, [Step::Cancel].into_iter().chain(reply_step)));
     }
     let mut steps = Vec::new();
     if is_held_up(seen, job) {

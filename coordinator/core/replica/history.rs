@@ -68,12 +68,13 @@ fn divergence_point(timeline: Timeline, own: &[(Timeline, Lsn)], leader: &Leader
 #[must_use]
 pub fn is_in_cluster_history(view: &ClusterView, timeline: Timeline, own: &[(Timeline, Lsn)]) -> bool {
     let rows = view.history.as_deref().unwrap_or_default();
-    let told = |(timeline, at): &(Timeline, Lsn)| {
+    let is_recorded = |(timeline, at): &(Timeline, Lsn)| {
         rows.iter().find(|row| row.timeline == *timeline).map(|row| row.lsn == *at)
     };
     // Timeline 1 comes from initdb; the system identifier identifies it.
     timeline.0 <= 1
-        || own.last().and_then(told) == Some(true) && own.iter().all(|switch| told(switch) != Some(false))
+        || own.last().and_then(is_recorded) == Some(true)
+            && own.iter().all(|switch| is_recorded(switch) != Some(false))
 }
 
 /// Returns the leader's history if it was read in this epoch and includes the leader's present

@@ -74,8 +74,8 @@ pub fn wait_after_store_rollback(seen: &Observation, memory: Memory, name: NodeN
     if wished || (leads && !store_rollback::needs_protection(seen)) {
         return decide(seen, memory, &name);
     }
-    let lately = |asked: Moment| asked >= since && seen.now.since(asked) < seen.settings.loop_wait;
-    if !peer.is_some_and(|peer| lately(peer.asked)) {
+    let is_recent = |asked: Moment| asked >= since && seen.now.since(asked) < seen.settings.loop_wait;
+    if !peer.is_some_and(|peer| is_recent(peer.asked)) {
         let asked = Step::Ask([name.clone()].into_iter().collect());
         return Decision::act(seen, memory, Reason::OldKey(name), [asked]);
     }

@@ -70,8 +70,8 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         let because = Reason::RestoredCopy(leader.clone());
         return Decision { because, ..start_standby(seen, memory, &view, leader) };
     }
-    let doubted = failed_to_follow(&memory, epoch.map(|epoch| (leader.clone(), epoch)).as_ref());
-    if ran_as_standby(control) && verdict.is_none() && !doubted {
+    let has_failed_to_follow = failed_to_follow(&memory, epoch.map(|epoch| (leader.clone(), epoch)).as_ref());
+    if ran_as_standby(control) && verdict.is_none() && !has_failed_to_follow {
         return start_standby(seen, memory, &view, leader);
     }
     if !leader_serves(&view, leader) {
@@ -95,18 +95,22 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
     let clean = control.state == ControlState::ShutDown;
     // Only standbys of the leader can be on its timeline, and this server was a primary (F103).
     let reached = control.wal_end_timeline();
-    let twin = reached == history.timeline;
+    let same_timeline_number = reached == history.timeline;
     // This server was promoted without a checkpoint since, and the leader was never on that
     // timeline. All of its WAL there is its own.
     let passed = |timeline| history.switches.iter().any(|(passed, _)| *passed == timeline);
-    let alone = reached != control.timeline && !passed(reached);
+    let leader_never_on_timeline = reached != control.timeline && !passed(reached);
     let found = match control.end {
         // After a clean stop, the shutdown checkpoint must be where the leader left this timeline.
         // After a crash, the WAL only must not go past that position.
-        Some(end) => {
-            Some(compare_histories(reached, end, clean || twin, &seen.storage.timelines.own, history))
-        }
-        None if clean || twin || alone => {
+        Some(end) => Some(compare_histories(
+            reached,
+            end,
+            clean || same_timeline_number,
+            &seen.storage.timelines.own,
+            history,
+        )),
+        None if clean || same_timeline_number || leader_never_on_timeline => {
             Some(compare_histories(reached, control.checkpoint, true, &seen.storage.timelines.own, history))
         }
         None => None,
@@ -116,7 +120,9 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
             memory.replica.same_history = epoch.map(|epoch| (leader.clone(), epoch));
             start_standby(seen, memory, &view, leader)
         }
-        Some(HistoryComparison::Diverged { fork }) if clean || twin || !can_rewind(seen, control) => {
+        Some(HistoryComparison::Diverged { fork })
+            if clean || same_timeline_number || !can_rewind(seen, control) =>
+        {
             handle_divergence(seen, memory, leader, control, history, fork)
         }
         _ if can_rewind(seen, control) => {
@@ -235,14 +241,20 @@ pub fn resume_rewind(seen: &Observation, memory: Memory, leader: &NodeName) -> D
     rewind(seen, memory, leader, Reason::ToxicData(Unfinished::Rewind), 2)
 }
 
-/// Runs `pg_rewind`. After `enough` failures it clones instead, if that is allowed: the first time
+/// Runs `pg_rewind`. After `max_failures` failures it clones instead, if that is allowed: the first time
 /// at once. If a rewind or clone from this leader failed recently, it waits first.
-fn rewind(seen: &Observation, memory: Memory, leader: &NodeName, because: Reason, enough: u32) -> Decision {
+fn rewind(
+    seen: &Observation,
+    memory: Memory,
+    leader: &NodeName,
+    because: Reason,
+    max_failures: u32,
+) -> Decision {
     let failed = memory.last_failure(is_rejoin).cloned();
     let clones = |failed: &&Failure| {
         let last = matches!(failed.task, Task::Rewind { .. });
         let allowed = seen.me.repair.after_failed_rewind || seen.me.repair.when_diverged;
-        last && failed.rewinds >= enough && allowed
+        last && failed.rewinds >= max_failures && allowed
     };
     let clone = failed.as_ref().filter(clones);
     let at_once = clone.is_some_and(Failure::is_of_rewinds_only);

@@ -22,10 +22,10 @@ pub fn source(
     let wanted = upstream(seen, view, leader);
     let epoch = view.leader.as_ref().map(|key| (leader.clone(), key.epoch));
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
-    let may = (streams && seen.postgres.upstream == wanted)
+    let is_allowed = (streams && seen.postgres.upstream == wanted)
         || memory.replica.same_history == epoch
         || history::is_in_cluster_history(view, timeline, &seen.storage.timelines.own);
-    wanted.filter(|_| may)
+    wanted.filter(|_| is_allowed)
 }
 
 /// Returns the server that this node should replicate from while `leader` leads (as in Patroni).

@@ -82,10 +82,10 @@ pub fn due_changes(seen: &Observation, memory: &mut Memory) -> Option<Step> {
     update_memory(seen, memory);
     let changes = changes(seen, memory);
     let due = memory.slots.updated_at.is_none_or(|at| seen.now.since(at) >= seen.settings.loop_wait);
-    let lately = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
+    let is_recent = memory.slots.updated_at.is_some_and(|at| seen.now.since(at) < Duration::from_secs(1));
     let new =
         |change: &SlotChange| matches!(change, SlotChange::Create(_) | SlotChange::CreateLogical { .. });
-    let urgent = !lately && changes.iter().any(new);
+    let urgent = !is_recent && changes.iter().any(new);
     if changes.is_empty() || !(due || urgent) {
         return None;
     }

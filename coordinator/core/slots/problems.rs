@@ -42,21 +42,21 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
     if !seen.settings.slots.enabled {
         return Vec::new();
     }
-    let mut told = Vec::from_iter(shared_slot(view, &seen.me.name));
+    let mut found = Vec::from_iter(shared_slot(view, &seen.me.name));
     if seen.settings.standby_cluster.is_some() {
-        return told;
+        return found;
     }
     let original = has_slot_consumers(seen, running);
     let wanted = wanted(seen, memory, view);
     for (name, wanted) in wanted.iter().filter(|(_, wanted)| wanted.permanent && original) {
         match running.slots.iter().find(|slot| slot.name == **name) {
-            None => told.extend(missing_slot(seen, memory, view, running, name)),
-            Some(slot) => told.extend(unusable_slot(wanted, slot)),
+            None => found.extend(missing_slot(seen, memory, view, running, name)),
+            Some(slot) => found.extend(unusable_slot(wanted, slot)),
         }
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
-    told.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, original)));
-    told
+    found.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, original)));
+    found
 }
 
 /// Reports another member whose name gives the same slot name as `me`, such as `db-1` and `DB_1`.

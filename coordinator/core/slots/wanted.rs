@@ -111,8 +111,8 @@ pub fn wanted<'a>(
         let user = SlotConsumer::is_here(kind == SlotKind::Physical && is_upstream(seen) && !cascades);
         // On the leader, the slot of a cascading standby is not used. Advance it to the position
         // that the standby reports.
-        let told = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
-        let to = view.status.slots.get(name).copied().max(told);
+        let reported = follower.filter(|_| cascades).and_then(|(_, member)| member.wal.xlog_location);
+        let to = view.status.slots.get(name).copied().max(reported);
         wanted.insert(Cow::Borrowed(name), WantedSlot { kind, user, to, permanent: true });
     }
     wanted
@@ -143,9 +143,9 @@ fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'
         }
         // The leader's slot of a cascading standby is not used. Advance it to the position that the
         // standby reports.
-        let asked = seen.failsafe.leaves.get(name).and_then(|leave| leave.at);
-        let told = from.and(member.wal.xlog_location.max(asked));
-        let to = view.status.slots.get(&*slot).copied().max(told);
+        let asked = seen.failsafe.leaves.get(name).and_then(|promise_answer| promise_answer.at);
+        let reported = from.and(member.wal.xlog_location.max(asked));
+        let to = view.status.slots.get(&*slot).copied().max(reported);
         let user = SlotConsumer::is_here(used);
         wanted.insert(slot, WantedSlot { kind: SlotKind::Physical, user, to, permanent: false });
     }
@@ -160,11 +160,12 @@ fn former_member_slots<'a>(
     view: &'a ClusterView,
 ) -> impl Iterator<Item = &'a str> {
     let keep = seen.settings.slots.member_ttl;
-    let lately = move |at: &dcs::Moment| !keep.is_zero() && seen.now.since(*at) <= keep;
-    let own = memory.slots.members_last_seen.iter().filter(move |(_, at)| lately(at)).map(|(slot, _)| slot);
+    let is_recent = move |at: &dcs::Moment| !keep.is_zero() && seen.now.since(*at) <= keep;
+    let own =
+        memory.slots.members_last_seen.iter().filter(move |(_, at)| is_recent(at)).map(|(slot, _)| slot);
     let counts = !keep.is_zero() && !is_upstream(seen);
-    let told = view.status.retain_slots.iter().filter(move |_| counts);
-    own.chain(told).map(String::as_str)
+    let retained = view.status.retain_slots.iter().filter(move |_| counts);
+    own.chain(retained).map(String::as_str)
 }
 
 /// Returns the type of a permanent slot on this node, or `None` if it should not exist here.
@@ -180,8 +181,8 @@ fn permanent_slot_type(seen: &Observation, view: &ClusterView, slot: &PermanentS
         // Logical decoding needs old catalog rows. The primary keeps them only for standbys that
         // report their needs through streaming.
         PermanentSlot::Logical { database, plugin } => {
-            let heard = is_upstream(seen) || streams_to_the_leader(seen, view);
-            (cluster == ClusterKind::Primary && heard)
+            let is_connected = is_upstream(seen) || streams_to_the_leader(seen, view);
+            (cluster == ClusterKind::Primary && is_connected)
                 .then(|| SlotKind::Logical { database: database.clone(), plugin: plugin.clone() })
         }
     }

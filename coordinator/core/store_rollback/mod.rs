@@ -39,13 +39,13 @@ impl KnownStore {
     fn update_from_store(&mut self, seen: &Observation, wrote: Revision) {
         let Some(view) = seen.store.view.as_ref().filter(|view| view.revision >= wrote) else { return };
         let sync = view.sync.as_ref().map(|sync| sync.revision);
-        let told = timeline::highest_in_view(view, None);
+        let highest = timeline::highest_in_view(view, None);
         // The sync record is deleted only when synchronous mode is switched off.
         let waits = primary::mode(seen) != SynchronousMode::Off;
         let rewritten = view.epoch == self.epoch
             && sync.map_or(waits && self.sync > Revision(0), |sync| sync < self.sync);
         // Timeline 1 has no history, and a Patroni leader claims no timeline.
-        let older = told.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
+        let older = highest.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
         let over = self.old.is_none_or(|old| {
             // The view may show that synchronous mode was switched off before the settings do.
             let ended = sync.is_none() && old.epoch == self.epoch;
@@ -54,7 +54,7 @@ impl KnownStore {
         if !older && over {
             let sync = sync.unwrap_or_default();
             let (claim, epoch) = (view.claim.timeline, view.epoch);
-            *self = Self { timeline: told, claim, epoch, sync, led: self.led, old: None };
+            *self = Self { timeline: highest, claim, epoch, sync, led: self.led, old: None };
         } else if older
             && self.old.is_none_or(|old| view.epoch < old.epoch || self.shows_ended_epoch(old, view.epoch))
         {
@@ -136,10 +136,10 @@ pub fn member_with_later_timeline(
     memory: &Memory,
     view: &ClusterView,
 ) -> Option<Obstacle> {
-    let told = timeline::highest_in_view(view, None).max(memory.store.known.timeline);
+    let highest = timeline::highest_in_view(view, None).max(memory.store.known.timeline);
     seen.peers.iter().find_map(|(name, peer)| match &peer.answer {
         PeerReply::Answered(_, answer) => {
-            let timeline = answer.known.filter(|known| *known > told)?;
+            let timeline = answer.known.filter(|known| *known > highest)?;
             Some(Obstacle::LaterTimeline { member: name.clone(), timeline })
         }
         _ => None,

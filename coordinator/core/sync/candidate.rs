@@ -53,8 +53,8 @@ pub fn loss_accepted(view: &ClusterView, name: &str) -> bool {
 #[must_use]
 pub fn membership_obstacle(seen: &Observation, view: &ClusterView, name: &NodeName) -> Option<Obstacle> {
     let record = sync_record(seen, view)?;
-    let may = is_in_record(record, name.as_str()) || loss_accepted(view, name.as_str());
-    (!may).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
+    let is_allowed = is_in_record(record, name.as_str()) || loss_accepted(view, name.as_str());
+    (!is_allowed).then(|| Obstacle::NotSynchronous { leader: record.leader.clone().unwrap_or_default() })
 }
 
 /// True if a candidate must compare its position with this member, because the sync record names
@@ -149,7 +149,7 @@ pub fn restore_record(seen: &Observation, memory: &Memory) -> Option<Step> {
     if !unpromoted || seen.postgres.process != ProcessState::Gone || primary::is_view_stale(seen, &view) {
         return None;
     }
-    let alone = primary::own_record(seen, &view)?;
-    let differs = alone.value != before.record;
-    differs.then(|| Step::WriteSync { sync: before.record.clone(), guard: Some(alone.revision) })
+    let own_record = primary::own_record(seen, &view)?;
+    let differs = own_record.value != before.record;
+    differs.then(|| Step::WriteSync { sync: before.record.clone(), guard: Some(own_record.revision) })
 }

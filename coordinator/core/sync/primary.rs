@@ -145,8 +145,8 @@ fn advance(
 /// Sets the list, unless the same list was set a moment ago.
 fn set_standby_names(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncSteps, wanted: String) {
     let Some(noted) = &mut memory.sync.active_names else { return };
-    let lately = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
-    if let Some((_, at)) = lately {
+    let recent = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
+    if let Some((_, at)) = recent {
         upkeep.wake = Some(*at + RETRY_DELAY);
         return;
     }
@@ -157,7 +157,7 @@ fn set_standby_names(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncS
 /// True if the view is older than the last sync record that this node wrote, or than a revision
 /// known to exist.
 pub fn is_view_stale(seen: &Observation, view: &ClusterView) -> bool {
-    seen.sync.written.max(seen.sync.refused).is_some_and(|told| view.revision < told)
+    seen.sync.written.max(seen.sync.refused).is_some_and(|revision| view.revision < revision)
 }
 
 /// True if a write of the sync record with an unknown result may still arrive. If the record has

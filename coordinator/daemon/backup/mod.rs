@@ -252,9 +252,9 @@ impl BackupWorker {
     fn stop_copy(&mut self) -> Result<watch::Receiver<bool>, String> {
         let is_ready = self.state.borrow().copy.as_ref().is_some_and(|copy| copy.socket.is_some());
         let end = if is_ready { self.copy_ends.take() } else { None };
-        let (stopped, told) = watch::channel(false);
+        let (stopped, receiver) = watch::channel(false);
         match end.map(|end| end.send(stopped)) {
-            Some(Ok(())) => Ok(told),
+            Some(Ok(())) => Ok(receiver),
             _ => Err("there is no restored copy: run matriarchctl restore --to TIME".to_owned()),
         }
     }

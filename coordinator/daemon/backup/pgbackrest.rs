@@ -389,8 +389,9 @@ fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<Strin
 /// Runs a backup or a restore. `progress` receives the finished part, in percent.
 async fn run_with_progress(program: Program, mut progress: impl FnMut(f64)) -> anyhow::Result<Output> {
     let program = program.args(["--log-level-console=off", "--log-level-stderr=detail"]);
-    let heard = |bytes: &[u8]| percent(&String::from_utf8_lossy(bytes)).into_iter().for_each(&mut progress);
-    Ok(program.watch(LONG_TIMEOUT, heard).await?)
+    let on_output =
+        |bytes: &[u8]| percent(&String::from_utf8_lossy(bytes)).into_iter().for_each(&mut progress);
+    Ok(program.watch(LONG_TIMEOUT, on_output).await?)
 }
 
 /// Returns what pgBackRest has ignored in its settings.

@@ -53,16 +53,16 @@ async fn watch(config: &WitnessConfig, path: Option<&Path>) -> anyhow::Result<i3
     let address = config.raft.self_addr.as_ref().map(ToString::to_string).unwrap_or_default();
     tracing::info!("matriarch {} is a witness at {address}", api::MATRIARCH_VERSION);
     let member = EmbeddedMember::start(&config.raft)?;
-    let way = StoreConnection::Member(member.clone());
+    let connection = StoreConnection::Member(member.clone());
     loop {
         tokio::select! {
-            why = way.ended() => bail!("the embedded store has ended: {why}"),
-            told = signals.recv() => match told {
+            why = connection.ended() => bail!("the embedded store has ended: {why}"),
+            signal = signals.recv() => match signal {
                 Some(Signal::Reload) => reload(&member, path),
                 Some(Signal::Stop) | None => break,
             },
         }
     }
-    way.close().await;
+    connection.close().await;
     Ok(0)
 }

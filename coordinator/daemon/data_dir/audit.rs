@@ -158,20 +158,20 @@ fn with_audit_lines<W, T>(
     paths: &Paths,
     act: &AuditEvent,
     removal_permit: Result<W, DataDirError>,
-    say: impl FnOnce(&T) -> String,
+    describe: impl FnOnce(&T) -> String,
     perform: impl FnOnce(W) -> Result<T, DataDirError>,
 ) -> Result<T, DataDirError> {
-    let tell = |outcome: String| append(paths, &AuditEvent { outcome, ..act.clone() });
+    let append_line = |outcome: String| append(paths, &AuditEvent { outcome, ..act.clone() });
     let after = |outcome: String| {
-        if let Err(error) = tell(outcome) {
+        if let Err(error) = append_line(outcome) {
             tracing::error!("the audit lacks the end of an act: {error}");
         }
     };
     let removal_permit = removal_permit.inspect_err(|error| after(format!("refused: {error}")))?;
-    tell("begun".to_owned())?;
+    append_line("begun".to_owned())?;
     let done = perform(removal_permit);
     after(match &done {
-        Ok(what) => format!("{DONE}: {}", say(what)),
+        Ok(what) => format!("{DONE}: {}", describe(what)),
         Err(error) => format!("failed: {error}"),
     });
     done

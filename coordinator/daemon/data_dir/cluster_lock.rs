@@ -35,7 +35,7 @@ impl LockAttempt {
         let until = Moment::now() + time_limit;
         let text = format!("{me}: {what}");
         let asking = "asking the store for the lock for data directories";
-        let mut told = false;
+        let mut is_logged = false;
         loop {
             // Open a new session for each attempt, because the old one may have expired.
             let session = dcs.open_session(ttl).await.context(asking)?;
@@ -44,11 +44,11 @@ impl LockAttempt {
             };
             // If closing fails, the session expires.
             let _ = dcs.close_session(session).await;
-            if !told {
+            if !is_logged {
                 tracing::info!(
                     "{what} waits: one data directory at a time, and the lock is held by {holder}"
                 );
-                told = true;
+                is_logged = true;
             }
             let ended = async {
                 if let Err(error) = dcs.wait_for_lock().await {

@@ -46,10 +46,10 @@ pub struct DeletionWatch {
 impl DeletionWatch {
     /// Starts the watch task. It watches no server yet.
     pub fn new(paths: &Paths) -> Self {
-        let (of, told) = watch::channel(WatchedServer::default());
+        let (of, receiver) = watch::channel(WatchedServer::default());
         let (pull, pulled) = watch::channel(0);
         let mut task = JoinSet::new();
-        task.spawn(watch_files(paths.clone(), told, pull));
+        task.spawn(watch_files(paths.clone(), receiver, pull));
         Self { of, deleted: pulled, _watch: task }
     }
 

@@ -225,7 +225,7 @@ fn is_needed_by_rewind(paths: &Paths, entry: &Path) -> bool {
 fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
     let (entry, ticket) =
         read_entry(paths, &request.entry, &content(&request.entry), request.identity_when_decided);
-    let leave = match request.leave {
+    let authorization = match request.leave {
         PurgeAuthorization::Age { retention, .. } => {
             let kept = ticket.and_then(|ticket| age(&ticket));
             PurgeAuthorization::Age { kept, retention }
@@ -244,7 +244,7 @@ fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
         cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),
         protected: request.protected,
         paused: request.paused,
-        leave,
+        leave: authorization,
     }
 }
 

@@ -167,10 +167,10 @@ struct EventDispatcher {
 impl EventDispatcher {
     fn open(paths: &Paths, scope: &str, retries: Retries) -> Self {
         let file = paths.beside(".events");
-        let book = EventQueue::load(&file, scope);
+        let events = EventQueue::load(&file, scope);
         let (saving, sending) = (JoinSet::new(), JoinSet::new());
         let (saved, save_at) = (Vec::new(), Moment::default());
-        Self { file, book, saved, save_at, saving, sending, retries }
+        Self { file, book: events, saved, save_at, saving, sending, retries }
     }
 
     /// Finds new events, saves them, and begins to send what is due.
@@ -189,11 +189,11 @@ impl EventDispatcher {
             let file = self.file.clone();
             self.saving.spawn_blocking(move || files::write(&file, &text, 0o600));
         }
-        for (way, event) in self.book.due(now) {
+        for (destination, event) in self.book.due(now) {
             let hooks = local.hooks.clone();
             self.sending.spawn(async move {
                 let id = event.id.clone();
-                (way, id, send::send(&hooks, way, &event).await)
+                (destination, id, send::send(&hooks, destination, &event).await)
             });
         }
     }
@@ -212,13 +212,13 @@ impl EventDispatcher {
                     }
                 }
             }
-            Some(Ok((way, id, done))) = self.sending.join_next() => {
-                let what = way.retry_name();
+            Some(Ok((destination, id, done))) = self.sending.join_next() => {
+                let what = destination.retry_name();
                 match &done {
                     Ok(()) => self.retries.succeeded(what),
                     Err(error) => self.retries.failed(what, error, "correct it, then run matriarchctl reload"),
                 }
-                self.book.note_attempt(way, &id, done, Moment::now());
+                self.book.note_attempt(destination, &id, done, Moment::now());
             }
             else => std::future::pending().await,
         }

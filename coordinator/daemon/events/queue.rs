@@ -120,7 +120,7 @@ impl EventQueue {
     pub fn load(file: &Path, scope: &str) -> Self {
         let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice::<Self>(&text)?));
         match read {
-            Ok(book) if book.scope == scope => return book,
+            Ok(events) if events.scope == scope => return events,
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -162,16 +162,18 @@ impl EventQueue {
             tracing::info!("event {}: {}", event.event, event.text);
             // A receiver that fails cannot be told about that.
             let about = event.details.get("what").and_then(Value::as_str);
-            for way in EventReceiver::ALL.into_iter().filter(|way| about != Some(way.retry_name())) {
-                self.add(way, &event);
+            for destination in
+                EventReceiver::ALL.into_iter().filter(|destination| about != Some(destination.retry_name()))
+            {
+                self.add(destination, &event);
             }
         }
         // Without its setting, a receiver gets nothing more.
-        self.waiting.retain(|way, queue| way.is_set(&local.hooks) && !queue.is_empty());
+        self.waiting.retain(|destination, queue| destination.is_set(&local.hooks) && !queue.is_empty());
     }
 
-    fn add(&mut self, way: EventReceiver, event: &ClusterEvent) {
-        let queue = self.waiting.entry(way).or_default();
+    fn add(&mut self, destination: EventReceiver, event: &ClusterEvent) {
+        let queue = self.waiting.entry(destination).or_default();
         if queue.len() >= WAITING
             && let Some(dropped) = queue.pop_front()
         {
@@ -234,14 +236,14 @@ impl EventQueue {
         view: &ClusterView,
         now: Moment,
     ) -> Vec<NewEvent> {
-        let told = &mut self.told.members;
+        let known = &mut self.told.members;
         self.missing.retain(|name, _| !view.members.contains_key(name));
-        for name in told.iter().filter(|name| !view.members.contains_key(*name)) {
+        for name in known.iter().filter(|name| !view.members.contains_key(*name)) {
             self.missing.entry(name.clone()).or_insert(now);
         }
-        let is_first = told.is_empty();
-        let new: Vec<NodeName> = view.members.keys().filter(|name| !told.contains(*name)).cloned().collect();
-        told.extend(new.iter().cloned());
+        let is_first = known.is_empty();
+        let new: Vec<NodeName> = view.members.keys().filter(|name| !known.contains(*name)).cloned().collect();
+        known.extend(new.iter().cloned());
         // While there is no leader, a new one reports later what happened meanwhile.
         let other_leads = view.leader.as_ref().is_some_and(|leader| leader.name != *me);
         let time_limit = if local.leads { MEMBER_LOST_DELAY } else { MEMBER_FORGET_DELAY };
@@ -252,7 +254,7 @@ impl EventQueue {
         let gone: Vec<NodeName> =
             self.missing.iter().filter(|(_, since)| is_over(since)).map(|(name, _)| name.clone()).collect();
         for name in &gone {
-            told.remove(name);
+            known.remove(name);
             self.missing.remove(name);
         }
         if !local.leads || is_first {
@@ -333,10 +335,10 @@ impl EventQueue {
 
     /// Returns the oldest event for each receiver, if it is due. It counts as on its way.
     pub fn due(&mut self, now: Moment) -> Vec<(EventReceiver, ClusterEvent)> {
-        let first = |(way, queue): (&EventReceiver, &mut VecDeque<UnsentEvent>)| {
+        let first = |(destination, queue): (&EventReceiver, &mut VecDeque<UnsentEvent>)| {
             let first = queue.front_mut().filter(|first| !first.is_sent_now && first.due <= now)?;
             first.is_sent_now = true;
-            Some((*way, first.event.clone()))
+            Some((*destination, first.event.clone()))
         };
         self.waiting.iter_mut().filter_map(first).collect()
     }
@@ -348,8 +350,14 @@ impl EventQueue {
     }
 
     /// Notes the result of a try. After the last one the event is given up.
-    pub fn note_attempt(&mut self, way: EventReceiver, id: &str, done: Result<(), String>, now: Moment) {
-        let Some(queue) = self.waiting.get_mut(&way) else { return };
+    pub fn note_attempt(
+        &mut self,
+        destination: EventReceiver,
+        id: &str,
+        done: Result<(), String>,
+        now: Moment,
+    ) {
+        let Some(queue) = self.waiting.get_mut(&destination) else { return };
         let Some(first) = queue.front_mut().filter(|first| first.event.id == id) else { return };
         first.is_sent_now = false;
         first.tries += 1;

@@ -18,9 +18,13 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Returns the cause as text. The receiver may have the event all the same.
-pub(super) async fn send(hooks: &Hooks, way: EventReceiver, event: &ClusterEvent) -> Result<(), String> {
+pub(super) async fn send(
+    hooks: &Hooks,
+    destination: EventReceiver,
+    event: &ClusterEvent,
+) -> Result<(), String> {
     let body = serde_json::to_value(event).map_err(|error| error.to_string())?;
-    match (way, &hooks.event_command, &hooks.event_webhook) {
+    match (destination, &hooks.event_command, &hooks.event_webhook) {
         (EventReceiver::Command, Some(line), _) => {
             let program = operator_command::program("matriarch.event_command", line);
             let program = program.map_err(|error| format!("{error:#}"))?.input(format!("{body}\n"));

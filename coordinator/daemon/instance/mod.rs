@@ -127,8 +127,8 @@ impl Instance {
         // If the server answers, the data directory is read less often.
         self.disk.refresh(&settings.paths, self.status.is_none()).await;
         let silent = self.postmaster.is_some() && self.status.is_none();
-        let lingers = silent && self.disk.last_result().is_some_and(|found| found.lingers);
-        self.ending.lingering = lingers.then(|| self.ending.lingering.unwrap_or(Moment::now()));
+        let waits_for_standbys = silent && self.disk.last_result().is_some_and(|found| found.lingers);
+        self.ending.lingering = waits_for_standbys.then(|| self.ending.lingering.unwrap_or(Moment::now()));
         if self.postmaster.is_none() && self.control.is_none() {
             self.read_control(settings).await;
         }
@@ -163,11 +163,11 @@ impl Instance {
         } else {
             MAX_STATUS_AGE.min(settings.cluster.loop_wait)
         };
-        let lately = now.since(self.health.last_asked) < stands;
+        let is_recent = now.since(self.health.last_asked) < stands;
         let primary = self.status.as_ref().is_some_and(|(_, server_status)| !server_status.in_recovery);
         let usable = self.session.as_ref().is_some_and(|session| session.is_usable());
         let runs = self.postmaster.as_ref().is_some_and(|postmaster| !postmaster.is_frozen());
-        lately && primary && usable && runs && self.health.refusing_since.is_none()
+        is_recent && primary && usable && runs && self.health.refusing_since.is_none()
     }
 
     /// Interval until the next check without an event. `waits` means that commits wait for a
@@ -241,13 +241,13 @@ impl Instance {
     /// Discards all results, because the data directory was moved, replaced or rewound.
     pub fn forget(&mut self) {
         let (crashed, down, last_flush) = (self.ending.crashed, self.ending.down, self.wal.last_flush);
-        let (mut disk, said) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.log_limit));
+        let (mut disk, log_limit) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.log_limit));
         disk.forget();
         *self = Self {
             ending: ServerEnding { crashed, down, ..ServerEnding::default() },
             wal: WalProgress { last_flush, rate: self.wal.rate, ..WalProgress::default() },
             disk,
-            log_limit: said,
+            log_limit: log_limit,
             ..Self::default()
         };
     }
@@ -255,8 +255,9 @@ impl Instance {
     /// Returns true once for each new postmaster, when its `postmaster.pid` is complete.
     pub fn is_new(&mut self, settings: &Settings) -> bool {
         let Some(pid) = self.postmaster.as_ref().map(|postmaster| postmaster.pid()) else { return false };
-        let told = || PidFile::read(&settings.paths.pid_file()).is_some_and(|file| !file.status.is_empty());
-        let is_new = self.known_server != Some(pid) && told();
+        let has_status =
+            || PidFile::read(&settings.paths.pid_file()).is_some_and(|file| !file.status.is_empty());
+        let is_new = self.known_server != Some(pid) && has_status();
         if is_new {
             self.known_server = Some(pid);
         }
@@ -404,8 +405,8 @@ impl Instance {
         }
         // The first timeout is reported at once, but later tries wait longer. On an overloaded host
         // no answer would be in time otherwise.
-        let terms = SessionTimeouts::after_misses(QUERY_TIMEOUT, self.health.misses);
-        match PostgresSession::open(&settings.local(), terms).await {
+        let timeouts = SessionTimeouts::after_misses(QUERY_TIMEOUT, self.health.misses);
+        match PostgresSession::open(&settings.local(), timeouts).await {
             Ok(session) => {
                 self.session = Some(Arc::new(session));
                 (self.health.last_connected, self.health.refusing_since, self.health.locked_out) =

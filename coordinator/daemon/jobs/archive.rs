@@ -375,8 +375,8 @@ pub async fn read_parameter(paths: &Paths, name: &str) -> Option<String> {
         .args(["-C", name])
         .args(paths.server_arguments(&paths.conf()))
         .in_c_locale();
-    let said = read.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
-    Some(said.trim_end().to_owned()).filter(|value| !value.is_empty())
+    let output = read.succeed(READ_PARAMETER_TIMEOUT).await.ok()?.text();
+    Some(output.trim_end().to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Time limit for one file if others wait, because an archive that hangs must not delay a repair.

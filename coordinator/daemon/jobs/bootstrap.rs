@@ -32,12 +32,12 @@ pub async fn first_start(context: &JobContext, epoch: Epoch) -> anyhow::Result<J
     if custom {
         recover(context, epoch).await?;
     }
-    let gain = start_primary(context, epoch, false).await?;
+    let effect = start_primary(context, epoch, false).await?;
     if !custom {
         make_superuser(context, &context.settings.local()).await?;
     }
     complete(context, true).await?;
-    Ok(gain)
+    Ok(effect)
 }
 
 /// Starts a stopped primary again. A restored backup recovers first.
@@ -49,11 +49,11 @@ pub async fn start_in_place(context: &JobContext, epoch: Epoch, closed: bool) ->
     if restored {
         recover(context, epoch).await?;
     }
-    let gain = start_primary(context, epoch, closed).await?;
+    let effect = start_primary(context, epoch, closed).await?;
     if restored || begun {
         complete(context, begun).await?;
     }
-    Ok(gain)
+    Ok(effect)
 }
 
 /// Creates the configured roles and runs the operator's command.
@@ -232,19 +232,19 @@ fn pauses_at(set: &BTreeMap<&'static str, String>) -> bool {
 /// server must restart with larger settings, because the old primary raised them later.
 async fn end_of_recovery(context: &JobContext, target: &ConnectTarget) -> anyhow::Result<bool> {
     let settings = &context.settings;
-    let mut told = false;
+    let mut is_logged = false;
     loop {
         if let Ok(session) = PostgresSession::open(target, SessionTimeouts::default()).await {
             let server_status = session.status().await.ok();
             if server_status.as_ref().is_some_and(|server_status| !server_status.in_recovery) {
                 return Ok(true);
             }
-            if server_status.is_some_and(|server_status| server_status.standby.replay_paused) && !told {
+            if server_status.is_some_and(|server_status| server_status.standby.replay_paused) && !is_logged {
                 let limits = controldata::read(&settings.paths).await?.limits;
                 if parameters::are_lower(&session, &limits).await? {
                     return Ok(false);
                 }
-                told = true;
+                is_logged = true;
                 context.progress.send_replace(CloneProgress::begin(ClonePhase::Paused));
                 tracing::warn!(
                     "the restored server is paused at its recovery target and can be read (psql -h {} -p {} -U {}): to let it go on and \
@@ -339,7 +339,7 @@ pub async fn clone(
         Ok(JobEffect::DataReplaced)
     };
     match made.await {
-        Ok(gain) => Ok(gain),
+        Ok(effect) => Ok(effect),
         Err(error) => {
             quarantine_leftovers(context)
                 .await

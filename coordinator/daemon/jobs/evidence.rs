@@ -176,8 +176,8 @@ async fn sync_guarantee(
 async fn leader_size(context: &JobContext, leader: &NodeName) -> anyhow::Result<u64> {
     let (host, port) = address(context, leader)?;
     // The server reads the size of each file, and there can be a million.
-    let terms = SessionTimeouts { deadline: SIZE_QUERY_TIMEOUT, statement_timeout: SIZE_QUERY_TIMEOUT };
-    let session = PostgresSession::open(&context.settings.remote(&host, port), terms).await?;
+    let timeouts = SessionTimeouts { deadline: SIZE_QUERY_TIMEOUT, statement_timeout: SIZE_QUERY_TIMEOUT };
+    let session = PostgresSession::open(&context.settings.remote(&host, port), timeouts).await?;
     let rows = session.simple("SELECT pg_tablespace_size('pg_default')").await?;
     let size = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
     size.context("the leader reported no size")

@@ -164,9 +164,9 @@ async fn try_methods(
             }
         };
         match made {
-            Ok(gain) => {
+            Ok(effect) => {
                 tracing::info!("replica has been created using {}", method.name());
-                return Ok(gain);
+                return Ok(effect);
             }
             Err(error) => {
                 let error = error.context(format!("creating a replica by {} failed", method.name()));
@@ -193,7 +193,7 @@ async fn basebackup_remote(context: &JobContext, remote: &StandbyCluster) -> any
     let mut last = None;
     for host in hosts.split(',').filter(|host| !host.is_empty()) {
         match copy(context, host, remote.port, None).await {
-            Ok(gain) => return Ok(gain),
+            Ok(effect) => return Ok(effect),
             Err(error) => last = Some(error.context(format!("cloning from {host}:{}", remote.port))),
         }
     }

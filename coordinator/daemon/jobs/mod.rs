@@ -193,13 +193,13 @@ pub struct FinishedJob {
 
 impl Default for JobRunner {
     fn default() -> Self {
-        let (tell, progress) = watch::channel(CloneProgress::default());
+        let (sender, progress) = watch::channel(CloneProgress::default());
         Self {
             set: JoinSet::new(),
             running: None,
             outcome: None,
             progress,
-            progress_sender: tell,
+            progress_sender: sender,
             copy_failed: None,
         }
     }

@@ -249,8 +249,8 @@ async fn exchange(
 
 /// Archives the end of the present timeline, so that one can restore to each time before this.
 async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
-    let terms = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
-    let session = PostgresSession::open(&context.settings.local(), terms).await?;
+    let timeouts = SessionTimeouts { deadline: STOP_TIMEOUT, statement_timeout: STOP_TIMEOUT };
+    let session = PostgresSession::open(&context.settings.local(), timeouts).await?;
     let before = Ancestry::of_primary(&context.settings.paths, &session).await?;
     let stopped = now();
     // A recovery must see a commit after its target to stop there.

@@ -108,7 +108,7 @@ async fn permit_request(
     context: &JobContext,
     entry: PathBuf,
     identity_when_decided: Option<(u64, u64)>,
-    leave: PurgeAuthorization,
+    authorization: PurgeAuthorization,
 ) -> anyhow::Result<purge::PurgeRequest> {
     let settings = &context.settings;
     let leader = context.view.leader.as_ref().context("there is no leader: ask again when there is one")?;
@@ -139,7 +139,7 @@ async fn permit_request(
         cluster_lock: None,
         protected: approvals::is_protected(&settings.paths, own.deletion_protection),
         paused: settings.cluster.pause,
-        leave,
+        leave: authorization,
     })
 }
 

@@ -147,10 +147,10 @@ impl QuarantineWorker {
         match quarantine_task {
             QuarantineTask::RequiredApproval { entry, answer } => {
                 self.open.spawn(async move {
-                    let said =
+                    let text =
                         work::required_approval(&context, &entry).await.map_err(|error| format!("{error:#}"));
                     // The client may have disconnected.
-                    let _ = answer.send(said);
+                    let _ = answer.send(text);
                 });
             }
             QuarantineTask::Purge { order, answer } => {

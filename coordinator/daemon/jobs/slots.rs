@@ -52,10 +52,10 @@ pub async fn copy(
         Ok((stopped, put))
     })
     .await?;
-    let gain = start_stop::start_standby_again(context, stopped, upstream, None).await?;
+    let effect = start_stop::start_standby_again(context, stopped, upstream, None).await?;
     put.context("Postgres runs again without all of the slots")?;
     tracing::info!("took over the logical slots {names:?} of {from}");
-    Ok(gain)
+    Ok(effect)
 }
 
 /// Fetches the WAL segments that these slots need and that are missing here.

@@ -124,14 +124,14 @@ async fn start(
     let stopped = process::kill_all(&context.settings.paths, KILL_TIMEOUT).await?;
     conf::write_async(&context.settings.paths, &former).await?;
     match start_with(context, stopped, role, &former, epoch, wait, closed).await {
-        Ok(gain) => {
+        Ok(effect) => {
             tracing::error!(
                 "Postgres does not start with its present settings and runs with those of its last start: correct them with \
                  matriarchctl edit-config. {error:#}"
             );
             let way_out = "correct them with matriarchctl edit-config, and restart this member";
             context.retries.state(NEW_SETTINGS, Some(format!("{error:#}")), way_out);
-            Ok(gain)
+            Ok(effect)
         }
         // The new settings were not the cause.
         Err(_) => Err(error),
@@ -156,12 +156,12 @@ async fn start_with(
         let file = hba_lockout::write(&settings.paths, conf, &settings.always_allowed_roles()).await?;
         line.insert("hba_file".to_owned(), file.display().to_string());
     }
-    let may = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
+    let still_leader = || epoch.is_none_or(|epoch| context.lease.leads_in(epoch));
     let data_dir = settings.paths.data_dir.clone();
     let recovery = run_blocking(move || Ok(RecoveryProgress::begin(&data_dir))).await?;
-    let postmaster = Arc::new(start_stop::start(&settings.paths, stopped, how, &line, may).await?);
+    let postmaster = Arc::new(start_stop::start(&settings.paths, stopped, how, &line, still_leader).await?);
     context.lease.flags.set_postmaster(&postmaster);
-    if !may() {
+    if !still_leader() {
         // The lease expired during the start, and the server may have started after the kill.
         process::kill_all(&settings.paths, KILL_TIMEOUT).await?;
         return Err(RunError::TooLate.into());
@@ -244,9 +244,10 @@ pub(super) async fn start_restored(
     conf::write_async(&settings.paths, conf).await?;
     let mut line = conf::command_line(&conf.parameters);
     line.extend(over);
-    let may = || context.lease.leads_in(epoch);
-    let postmaster =
-        Arc::new(start_stop::start(&settings.paths, stopped, StartRole::Restored, &line, may).await?);
+    let still_leader = || context.lease.leads_in(epoch);
+    let postmaster = Arc::new(
+        start_stop::start(&settings.paths, stopped, StartRole::Restored, &line, still_leader).await?,
+    );
     context.lease.flags.set_postmaster(&postmaster);
     Ok(postmaster)
 }
@@ -293,8 +294,8 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     run_blocking(move || promote::reserve_timelines(&paths, own, above).map(drop))
         .await
         .context("marking the timelines that are used already")?;
-    let may = || context.lease.leads_in(epoch);
-    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, may);
+    let still_leader = || context.lease.leads_in(epoch);
+    let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
     let promoted = promotion_archive::run_promotion(skipped, &settings.paths, promotion).await;
     promote::release_timelines(&settings.paths).context("removing the marks of used timelines")?;
     promoted?;

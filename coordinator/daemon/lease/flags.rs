@@ -42,8 +42,8 @@ impl LeaseFlags {
         if self.armed.load(Ordering::SeqCst) {
             return;
         }
-        let home = Arc::new(DataDirIdentity::of(&paths.data_dir, paths.server_name()));
-        *self.data_dir.lock().unwrap_or_else(PoisonError::into_inner) = Some(home);
+        let data_dir = Arc::new(DataDirIdentity::of(&paths.data_dir, paths.server_name()));
+        *self.data_dir.lock().unwrap_or_else(PoisonError::into_inner) = Some(data_dir);
         self.armed.store(true, Ordering::SeqCst);
         self.changes.notify_one();
         self.update_fencer(false);
@@ -158,8 +158,8 @@ pub async fn enforce(
             unleased_since = None;
         }
         if end.is_some_and(|end| now >= end) {
-            let home = flags.data_dir();
-            kill_instance(&state, &flags, home.as_deref().unwrap_or(&unknown));
+            let data_dir = flags.data_dir();
+            kill_instance(&state, &flags, data_dir.as_deref().unwrap_or(&unknown));
             // Let other tasks of this thread run before the next attempt.
             tokio::task::yield_now().await;
             unleased_since = None;
@@ -182,8 +182,8 @@ async fn wait_until(alarm: &SuspendTimer, end: Option<Moment>) {
     }
 }
 
-fn kill_instance(state: &watch::Sender<LeaseState>, flags: &LeaseFlags, home: &DataDirIdentity) {
-    match kill(home, KILL_ATTEMPT_TIMEOUT) {
+fn kill_instance(state: &watch::Sender<LeaseState>, flags: &LeaseFlags, data_dir: &DataDirIdentity) {
+    match kill(data_dir, KILL_ATTEMPT_TIMEOUT) {
         Ok(_) => {
             flags.disarm();
             state.send_modify(|state| {

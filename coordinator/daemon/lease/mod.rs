@@ -119,14 +119,14 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(terms: LeaseSettings) -> anyhow::Result<Self> {
+    pub fn start(settings: LeaseSettings) -> anyhow::Result<Self> {
         let (orders, inbox) = mpsc::channel(8);
         let unguarded = Some("matriarch-fencer has not been started yet".to_owned());
         let (publish, state) = watch::channel(LeaseState { no_fencer: unguarded, ..LeaseState::default() });
         let (publish, flags) = (Arc::new(publish), Arc::new(LeaseFlags::default()));
         let kept = Arc::downgrade(&publish);
-        let told = publish;
-        flags.fencer.set_grace(terms.ttl);
+        let state_sender = publish;
+        flags.fencer.set_grace(settings.ttl);
         let seen = Arc::clone(&flags);
         std::thread::Builder::new()
             .name("lease".into())
@@ -136,17 +136,17 @@ impl LeaseHandle {
                     // Run these as separate tasks, because a request that waits for the store must
                     // not delay the kill.
                     Ok(runtime) => runtime.block_on(async {
-                        let publish = told;
-                        let (grace, given) = watch::channel(terms.ttl);
-                        let mut halves = tokio::task::JoinSet::new();
-                        let paths = terms.paths.clone();
-                        halves.spawn(flags::enforce(Arc::clone(&publish), Arc::clone(&seen), paths, given));
-                        let launch = terms.fencer.clone();
-                        halves.spawn(supervise(Arc::clone(&seen), Arc::clone(&publish), launch));
-                        halves.spawn(renew::Renewer::new(terms, publish, seen, grace).run(inbox));
+                        let publish = state_sender;
+                        let (grace, given) = watch::channel(settings.ttl);
+                        let mut tasks = tokio::task::JoinSet::new();
+                        let paths = settings.paths.clone();
+                        tasks.spawn(flags::enforce(Arc::clone(&publish), Arc::clone(&seen), paths, given));
+                        let launch = settings.fencer.clone();
+                        tasks.spawn(supervise(Arc::clone(&seen), Arc::clone(&publish), launch));
+                        tasks.spawn(renew::Renewer::new(settings, publish, seen, grace).run(inbox));
                         // If one task ends, stop the others. The main loop notices because the
                         // channel closes.
-                        halves.join_next().await;
+                        tasks.join_next().await;
                     }),
                     Err(error) => tracing::error!(%error, "the lease thread has no runtime"),
                 }

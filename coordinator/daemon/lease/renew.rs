@@ -55,13 +55,13 @@ pub struct Renewer {
 impl Renewer {
     /// Creates the task without a lease.
     pub fn new(
-        terms: LeaseSettings,
+        settings: LeaseSettings,
         publish: Arc<watch::Sender<LeaseState>>,
         flags: Arc<LeaseFlags>,
         grace: watch::Sender<Duration>,
     ) -> Self {
         Self {
-            settings: terms,
+            settings: settings,
             dcs: None,
             leadership: None,
             publish,
@@ -234,10 +234,11 @@ impl Renewer {
         let now = Moment::now();
         self.publish.send_modify(|state| {
             state.session = None;
-            let leave = state.failsafe_deadline.filter(|_| key == LostKeyState::Gone);
+            let failsafe_deadline = state.failsafe_deadline.filter(|_| key == LostKeyState::Gone);
             if let Some(held) = &mut state.held {
-                let leave = leave.filter(|(epoch, _)| *epoch == held.epoch).map(|(_, soft)| soft);
-                held.soft = held.soft.min(leave.map_or(now, |soft| soft.max(now)));
+                let failsafe_deadline =
+                    failsafe_deadline.filter(|(epoch, _)| *epoch == held.epoch).map(|(_, soft)| soft);
+                held.soft = held.soft.min(failsafe_deadline.map_or(now, |soft| soft.max(now)));
             }
         });
         // Wait before the next attempt, because the store may end each new session at once.

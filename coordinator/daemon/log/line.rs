@@ -54,10 +54,10 @@ where
                     LogFormat::Fields(fields) => fields.clone(),
                     LogFormat::Template(template) => fields(template),
                 };
-                let said = fields.into_iter().map(|(field, name)| (name, words.value(&field)));
+                let text = fields.into_iter().map(|(field, name)| (name, words.value(&field)));
                 let fixed =
                     log.static_fields.iter().map(|(name, value)| (name.clone(), value.clone().into()));
-                writeln!(to, "{}", Value::Object(said.chain(fixed).collect()))
+                writeln!(to, "{}", Value::Object(text.chain(fixed).collect()))
             }
         }
     }

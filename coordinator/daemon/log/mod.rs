@@ -104,7 +104,7 @@ impl LogFlush {
 
 fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<LogQueue>, LogFlush)> {
     let (queue, waiting) = sync_channel::<Vec<u8>>(WAITING);
-    let (tell, written) = sync_channel(1);
+    let (sender, written) = sync_channel(1);
     let lines = Arc::new(LogQueue { queue, lost: AtomicU64::new(0) });
     let counted = Arc::downgrade(&lines);
     std::thread::Builder::new().name("log".into()).stack_size(128 << 10).spawn(move || {
@@ -115,7 +115,7 @@ fn writer(mut to: impl Write + Send + 'static) -> anyhow::Result<(Arc<LogQueue>,
                 let _ = writeln!(to, "... {lost} lines could not be written in time and are lost");
             }
             if line.is_empty() {
-                let _ = tell.try_send(());
+                let _ = sender.try_send(());
             } else {
                 let _ = to.write_all(&line);
             }

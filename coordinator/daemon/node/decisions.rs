@@ -491,8 +491,8 @@ impl Node {
             run_blocking(move || Ok(start_stop::log_tail(&log, from))),
         )
         .await;
-        let said = end.ok().and_then(Result::ok).unwrap_or_default();
-        let why = summary(&format!("Postgres's log says:\n{said}"));
+        let output = end.ok().and_then(Result::ok).unwrap_or_default();
+        let why = summary(&format!("Postgres's log says:\n{output}"));
         if self.decisions.log_limit.allows_rarely("this standby receives nothing", now) {
             tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
         }

@@ -37,11 +37,11 @@ impl Node {
                 // The next cycle observes the new state and decides again.
                 let now = Moment::now();
                 self.wakeup.at = self.wakeup.at.min(now + RETRY_DELAY);
-                let said = format!("{step} failed: {error:#}");
-                if self.decisions.log_limit.allows("step", &said, now) {
-                    tracing::warn!("{said}");
+                let text = format!("{step} failed: {error:#}");
+                if self.decisions.log_limit.allows("step", &text, now) {
+                    tracing::warn!("{text}");
                 }
-                self.retries.failed(STEPS, &said, "correct the cause; it is tried again automatically");
+                self.retries.failed(STEPS, &text, "correct the cause; it is tried again automatically");
                 return;
             }
         }
@@ -317,8 +317,8 @@ impl Node {
         let conf = standby_conf(&settings, upstream, &limits).await;
         let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
         self.postgres.instance.set_upstream(upstream.cloned());
-        if let Some(called) = &mut self.members.peers.detach_request {
-            called.turned = upstream.is_none().then(Moment::now);
+        if let Some(detach_request) = &mut self.members.peers.detach_request {
+            detach_request.turned = upstream.is_none().then(Moment::now);
         }
         if followed == UpstreamChange::NeedsRestart {
             self.begin(Task::Restart {

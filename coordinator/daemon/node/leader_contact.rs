@@ -106,10 +106,11 @@ impl LeaderContact {
         let since = *self.silent_since.borrow_and_update();
         let leader = self.target.borrow().as_ref().map(|target| target.leader.clone());
         self.silence = since.zip(leader).map(|(since, leader)| {
-            let (heard, position) = self.received.filter(|(at, _)| *at >= since).unwrap_or((since, received));
-            let heard = if received > position { Moment::now() } else { heard };
-            self.received = Some((heard, received));
-            LeaderSilence { leader, since: heard }
+            let (heard_at, position) =
+                self.received.filter(|(at, _)| *at >= since).unwrap_or((since, received));
+            let heard_at = if received > position { Moment::now() } else { heard_at };
+            self.received = Some((heard_at, received));
+            LeaderSilence { leader, since: heard_at }
         });
         self.silence.clone()
     }

@@ -188,9 +188,9 @@ async fn ask(
                     FencerVerdict::WrongSecret => log_problem(asked, "has another secret of the members", logged),
                     FencerVerdict::DaemonPresent | FencerVerdict::OtherEpoch(_) => {}
                 }
-                let told = FencerAnswer { leader: asked.leader.clone(), epoch: asked.epoch, fenced };
-                let told = (absent_since.is_some() || fenced.is_some()).then_some(told);
-                answer.send_if_modified(|known| std::mem::replace(known, told.clone()) != told);
+                let fencer_answer = FencerAnswer { leader: asked.leader.clone(), epoch: asked.epoch, fenced };
+                let fencer_answer = (absent_since.is_some() || fenced.is_some()).then_some(fencer_answer);
+                answer.send_if_modified(|known| std::mem::replace(known, fencer_answer.clone()) != fencer_answer);
                 continue;
             }
         };

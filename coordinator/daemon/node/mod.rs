@@ -168,8 +168,8 @@ impl Node {
     /// Runs until a decision ends the daemon. Returns the exit status.
     pub async fn run(mut self) -> i32 {
         // If the store is slower than this, the first cycle treats it as unreachable.
-        let mut told = self.store.watched.clone();
-        let _ = tokio::time::timeout(FIRST_VIEW, told.wait_for(|seen| seen.view.is_some())).await;
+        let mut watched = self.store.watched.clone();
+        let _ = tokio::time::timeout(FIRST_VIEW, watched.wait_for(|seen| seen.view.is_some())).await;
         systemd::notify(systemd::SystemdState::Ready);
         loop {
             if !(std::mem::take(&mut self.wakeup.idle) && self.quick_check()) {
@@ -255,7 +255,7 @@ impl Node {
         let wake = self.next_cycle_time();
         tokio::select! {
             Ok(()) = self.store.watched.changed() => {}
-            told = self.lease.state.changed() => if told.is_err() {
+            changed = self.lease.state.changed() => if changed.is_err() {
                 self.task_ended("the lease thread").await;
             },
             Some(_) = self.requests.waiting_clients.join_next() => {}

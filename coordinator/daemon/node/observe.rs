@@ -45,8 +45,8 @@ impl Node {
         let reachable = seen.reachable && (!lease.silent || lease.leading().is_some());
         let (now, ttl) = (Moment::now(), self.config.settings.cluster.ttl);
         let known = seen.view.as_ref().map(|view| view.epoch()).unwrap_or_default();
-        if let Some(called) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
-            called.extend_during_outage(known, now, ttl);
+        if let Some(detach_request) = self.members.peers.detach_request.as_mut().filter(|_| !reachable) {
+            detach_request.extend_during_outage(known, now, ttl);
         }
         let failover_due = seen.view.as_ref().and_then(|view| {
             let at = view.failover.as_ref()?.value.scheduled_at.as_deref()?;
@@ -282,9 +282,10 @@ impl Node {
     async fn note_role(&mut self, postgres: &coordinator::Postgres, leading: bool) {
         // We cannot log in, so the role is unknown. Without `standby.signal` the server is a
         // primary.
-        let unseen = postgres.locked_out.is_some()
+        let is_unobserved_primary = postgres.locked_out.is_some()
             && self.postgres.instance.disk().last_result().is_some_and(|found| !found.standby_signal);
-        let primary = postgres.running.as_ref().map_or(unseen, |running| running.standby.is_none());
+        let primary =
+            postgres.running.as_ref().map_or(is_unobserved_primary, |running| running.standby.is_none());
         match &postgres.running {
             // The server is not managed by matriarch yet, so no deadline applies.
             _ if self.postgres.takeover.is_pending() => {}

@@ -115,8 +115,8 @@ impl Peers {
         if self.known_revision.replace(view.revision) == Some(view.revision) {
             return;
         }
-        let told = |name: &NodeName| view.members.contains_key(name) || expected(name);
-        self.addresses.retain(|name, _| told(name));
+        let is_known = |name: &NodeName| view.members.contains_key(name) || expected(name);
+        self.addresses.retain(|name, _| is_known(name));
         for (name, member) in &view.members {
             match &member.api_url {
                 Some(url) if self.addresses.get(name) != Some(url) => {
@@ -126,8 +126,8 @@ impl Peers {
                 None => drop(self.addresses.remove(name)),
             }
         }
-        if !self.answers.keys().all(told) {
-            Arc::make_mut(&mut self.answers).retain(|name, _| told(name));
+        if !self.answers.keys().all(is_known) {
+            Arc::make_mut(&mut self.answers).retain(|name, _| is_known(name));
         }
     }
 }
@@ -141,7 +141,8 @@ fn detach_url(api_url: &str) -> String {
 /// Old versions of Patroni do not send their name.
 pub fn is_answer_of(document: &Value, scope: &str, name: &NodeName) -> bool {
     let says = |key: &str| document.get("patroni").and_then(|patroni| patroni.get(key)?.as_str());
-    says("scope").is_none_or(|said| said == scope) && says("name").is_none_or(|said| said == name.as_str())
+    says("scope").is_none_or(|value| value == scope)
+        && says("name").is_none_or(|value| value == name.as_str())
 }
 
 #[cfg(test)]

@@ -129,8 +129,8 @@ async fn apply_change(settings: &Settings, change: &SlotChange) -> Result<(), Qu
         return Ok(());
     };
     let target = crate::postgres::ConnectTarget { database: database.clone(), ..settings.local() };
-    let terms = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
-    let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, terms));
+    let timeouts = SessionTimeouts { deadline: CHANGE_TIMEOUT, statement_timeout: Duration::ZERO };
+    let session = tokio::time::timeout(TIMEOUT, PostgresSession::open(&target, timeouts));
     let session = session.await.map_err(|_| QueryError::TimedOut(TIMEOUT))??;
     match change {
         SlotChange::CreateLogical { name, plugin, .. } => {

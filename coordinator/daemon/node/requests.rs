@@ -388,9 +388,9 @@ impl Node {
                     // Do not write the files now, because the server could refuse the parameters.
                     let now = Moment::now();
                     self.config.check_at = now + PARAMETER_CHECK_DELAY;
-                    let said = format!("the parameters cannot be held against the server: {error}");
-                    if self.decisions.log_limit.allows("fit", &said, now) {
-                        tracing::warn!("{said}");
+                    let text = format!("the parameters cannot be held against the server: {error}");
+                    if self.decisions.log_limit.allows("fit", &text, now) {
+                        tracing::warn!("{text}");
                     }
                     self.retries.failed(FIT, &error, "correct this error of this host's Postgres (bin_dir)");
                     return;

@@ -173,8 +173,8 @@ async fn run(setting: &SmokeTestConfig, context: &JobContext) -> Result<(), Stri
         program.succeed(setting.timeout).await.map_err(|error| error.to_string())?;
     }
     let Some(sql) = &setting.sql else { return Ok(()) };
-    let terms = SessionTimeouts { statement_timeout: setting.timeout, ..SessionTimeouts::default() };
-    let session = PostgresSession::open(&server, terms).await.map_err(|error| error.to_string())?;
+    let timeouts = SessionTimeouts { statement_timeout: setting.timeout, ..SessionTimeouts::default() };
+    let session = PostgresSession::open(&server, timeouts).await.map_err(|error| error.to_string())?;
     let rows = session.simple_within(sql, setting.timeout).await.map_err(|error| error.to_string())?;
     let first = rows.first().and_then(|row| row.first());
     match first {

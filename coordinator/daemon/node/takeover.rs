@@ -208,12 +208,12 @@ async fn with_session(
 ) -> Result<(), QueryError> {
     let postgresql = &settings.node.postgresql;
     let superuser = &postgresql.roles.superuser.username;
-    let told = session
+    let rows = session
         .simple("SELECT current_setting('is_superuser'), current_setting('config_file'), pg_is_in_recovery()")
         .await?;
-    let told = told.into_iter().next().unwrap_or_default();
-    let told = |at: usize| told.get(at).cloned().flatten().unwrap_or_default();
-    if told(0) != "on" {
+    let rows = rows.into_iter().next().unwrap_or_default();
+    let rows = |at: usize| rows.get(at).cloned().flatten().unwrap_or_default();
+    if rows(0) != "on" {
         found.obstacles.push(format!(
             "{superuser} is no superuser: ALTER ROLE {} SUPERUSER, or name another role in \
              postgresql.authentication.superuser",
@@ -221,10 +221,10 @@ async fn with_session(
         ));
         return Ok(());
     }
-    found.obstacles.extend(configured_elsewhere(settings, Path::new(&told(1))));
+    found.obstacles.extend(configured_elsewhere(settings, Path::new(&rows(1))));
     let conf = settings.primary_conf();
     found.obstacles.extend(own_login::refusal(settings, &conf, true));
-    if told(2) == "t" {
+    if rows(2) == "t" {
         // The other roles log in to the primary.
         return Ok(());
     }
@@ -343,15 +343,15 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
     if let Some(password) = &target.login.password {
         program = program.env("PGPASSWORD", password.reveal());
     }
-    let said = program.run(LOGIN_TIMEOUT).await.ok()?.errors();
-    let why = refusal(&said)?;
+    let output = program.run(LOGIN_TIMEOUT).await.ok()?.errors();
+    let why = refusal(&output)?;
     Some(wrong_password("replication", &target.login.user, why))
 }
 
 /// Finds the server's refusal in the output, in any language: server messages have a severity and
 /// two spaces, messages of libpq do not. Refusals by `pg_hba.conf` are ignored.
-fn refusal(said: &str) -> Option<&str> {
-    let (_, why) = said.split_once("failed: ")?;
+fn refusal(output: &str) -> Option<&str> {
+    let (_, why) = output.split_once("failed: ")?;
     let why = why.lines().next()?;
     let (_, told) = why.split_once(":  ").or_else(|| Some(("", why)).filter(|_| why.contains("password")))?;
     (!told.contains("pg_hba.conf") && !told.contains("max_wal_senders")).then_some(told)

@@ -29,16 +29,16 @@ pub enum SystemdState {
 }
 
 /// Notifies systemd, if it has started the daemon with `NOTIFY_SOCKET`.
-pub fn notify(word: SystemdState) {
+pub fn notify(state: SystemdState) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
-        && let Err(error) = send(&socket, word)
+        && let Err(error) = send(&socket, state)
     {
-        tracing::warn!("systemd was not notified of {word:?} at {}: {error}", socket.display());
+        tracing::warn!("systemd was not notified of {state:?} at {}: {error}", socket.display());
     }
 }
 
-fn send(socket: &OsString, word: SystemdState) -> std::io::Result<()> {
-    let text = match word {
+fn send(socket: &OsString, state: SystemdState) -> std::io::Result<()> {
+    let text = match state {
         SystemdState::Ready => "READY=1".to_owned(),
         // systemd needs the time of the reload (Type=notify-reload).
         SystemdState::Reloading => format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_usec()),

@@ -108,8 +108,8 @@ impl Conninfo {
 
     /// Adds timeouts, unless the login sets them.
     fn with_timeouts(mut self, limits: [(&str, &str); 4]) -> Self {
-        for (word, value) in limits {
-            self.0.entry(word.to_owned()).or_insert_with(|| value.to_owned());
+        for (keyword, value) in limits {
+            self.0.entry(keyword.to_owned()).or_insert_with(|| value.to_owned());
         }
         self
     }
@@ -123,13 +123,13 @@ impl Conninfo {
         krbsrvname: Option<&str>,
     ) -> Self {
         let mut info = Self::to(target, passfile).with("application_name", name).with_timeouts(IMPATIENT);
-        for (word, value) in [
+        for (keyword, value) in [
             ("sslmode", "prefer"),
             ("gssencmode", "prefer"),
             ("channel_binding", "prefer"),
             ("sslnegotiation", "postgres"),
         ] {
-            info.0.entry(word.to_owned()).or_insert_with(|| value.to_owned());
+            info.0.entry(keyword.to_owned()).or_insert_with(|| value.to_owned());
         }
         match krbsrvname {
             Some(service) => info.with("krbsrvname", service),
@@ -138,23 +138,23 @@ impl Conninfo {
     }
 
     /// Sets a keyword.
-    pub fn with(mut self, word: &str, value: &str) -> Self {
-        self.0.insert(word.to_owned(), value.to_owned());
+    pub fn with(mut self, keyword: &str, value: &str) -> Self {
+        self.0.insert(keyword.to_owned(), value.to_owned());
         self
     }
 
     /// Returns the value of a keyword.
-    pub fn get(&self, word: &str) -> Option<&str> {
-        self.0.get(word).map(String::as_str)
+    pub fn get(&self, keyword: &str) -> Option<&str> {
+        self.0.get(keyword).map(String::as_str)
     }
 
     /// Returns the string with the keywords that this Postgres version supports
     /// (`server_version_num`).
     pub fn text(&self, version: u32) -> String {
         let known = KEYWORDS.iter().filter(|(_, since)| version >= *since);
-        let words = known.filter_map(|(word, _)| {
-            let value = self.0.get(*word).filter(|value| !value.is_empty())?;
-            Some(format!("{word}={}", escape(value)))
+        let words = known.filter_map(|(keyword, _)| {
+            let value = self.0.get(*keyword).filter(|value| !value.is_empty())?;
+            Some(format!("{keyword}={}", escape(value)))
         });
         words.collect::<Vec<_>>().join(" ")
     }
@@ -165,9 +165,9 @@ impl Conninfo {
         let mut words = BTreeMap::new();
         let mut rest = text.trim_start();
         while !rest.is_empty() {
-            let (word, after) = rest.split_once('=')?;
+            let (keyword, after) = rest.split_once('=')?;
             let (value, after) = take_value(after.trim_start())?;
-            words.insert(word.trim().to_owned(), value);
+            words.insert(keyword.trim().to_owned(), value);
             rest = after.trim_start();
         }
         Some(Self(words))

@@ -124,7 +124,7 @@ impl ConfigErrorMessage {
 }
 
 fn spoken<'a>(line: &'a str, marks: &[&str]) -> Option<&'a str> {
-    marks.iter().find_map(|mark| line.split_once(mark)).map(|(_, said)| said.trim())
+    marks.iter().find_map(|mark| line.split_once(mark)).map(|(_, text)| text.trim())
 }
 
 /// Parameters with file paths. They are not checked here.

@@ -34,14 +34,14 @@ const END_READERS: &str = "SELECT pg_terminate_backend(r.pid) FROM pg_stat_activ
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Promotes a standby and waits until it accepts writes. Ends sessions that block replay. Fails if
-/// no WAL was replayed for `time_limit`. The caller must hold the lease; `may` checks that before
+/// no WAL was replayed for `time_limit`. The caller must hold the lease; `still_leader` checks that before
 /// each request (F50).
 pub async fn promote(
     paths: &Paths,
     postmaster: &Postmaster,
     session: &PostgresSession,
     time_limit: Duration,
-    may: impl Fn() -> bool,
+    still_leader: impl Fn() -> bool,
 ) -> Result<(), RunError> {
     let request = paths.data_dir.join("promote");
     let mut ended = 0;
@@ -52,7 +52,7 @@ pub async fn promote(
             // Repeat the request: a standby that has just lost its upstream may first sleep for
             // `wal_retrieve_retry_interval` (5 s). A repeated signal wakes it.
             if attempt.is_multiple_of(8) {
-                match request_promotion(paths, &request, postmaster, &may).await {
+                match request_promotion(paths, &request, postmaster, &still_leader).await {
                     // An earlier request may still take effect. Wait for it or for the end of the
                     // server.
                     Err(RunError::TooLate) if attempt > 0 => {}
@@ -113,7 +113,7 @@ async fn request_promotion(
     paths: &Paths,
     request: &Path,
     postmaster: &Postmaster,
-    may: &impl Fn() -> bool,
+    still_leader: &impl Fn() -> bool,
 ) -> Result<(), RunError> {
     let (file, data_dir) = (request.to_owned(), paths.data_dir.clone());
     // Use a file and a signal, because `pg_promote` needs a free connection. No sync: after a crash
@@ -124,7 +124,7 @@ async fn request_promotion(
     })
     .await
     .map_err(|source| prepare_error(request, source))?;
-    if !may() {
+    if !still_leader() {
         return Err(RunError::TooLate);
     }
     postmaster.signal(Signal::USR1).map_err(RunError::Signal)

@@ -64,18 +64,18 @@ impl std::fmt::Debug for PostgresSession {
 
 impl PostgresSession {
     /// Connects and reads values that do not change during the session.
-    pub async fn open(target: &ConnectTarget, terms: SessionTimeouts) -> Result<Self, QueryError> {
+    pub async fn open(target: &ConnectTarget, timeouts: SessionTimeouts) -> Result<Self, QueryError> {
         let place = format!("{}:{}", target.host, target.port);
         let opened = async {
             let mut driver = JoinSet::new();
             let client =
-                connect_to(target, terms, &mut driver).await.map_err(|error| error.at(place.clone()))?;
+                connect_to(target, timeouts, &mut driver).await.map_err(|error| error.at(place.clone()))?;
             let first = client.query_one(&first(), &[]).await.map_err(|error| QueryError::from(&error))?;
             let version = u32::try_from(first.get::<_, i32>(0)).unwrap_or_default();
             Ok(Self {
                 client,
                 _driver: driver,
-                deadline: terms.deadline,
+                deadline: timeouts.deadline,
                 broken: AtomicBool::new(false),
                 version,
                 // Postgres returns the unsigned identifier as a signed number.
@@ -85,11 +85,11 @@ impl PostgresSession {
                 looking: tokio::sync::OnceCell::new(),
             })
         };
-        match tokio::time::timeout(terms.deadline, opened).await {
+        match tokio::time::timeout(timeouts.deadline, opened).await {
             Ok(opened) => opened,
             Err(_) => Err(QueryError::Connect {
                 place,
-                reason: format!("no answer within {:?}", terms.deadline),
+                reason: format!("no answer within {:?}", timeouts.deadline),
                 code: None,
             }),
         }
@@ -204,13 +204,13 @@ fn first() -> String {
     )
 }
 
-fn config(target: &ConnectTarget, terms: SessionTimeouts, superuser: bool) -> Config {
+fn config(target: &ConnectTarget, timeouts: SessionTimeouts, superuser: bool) -> Config {
     let mut config = Config::new();
     config.port(target.port).dbname(&target.database).application_name("matriarch");
     if target.host.starts_with('/') {
         config.host_path(&target.host);
     } else {
-        config.host(&target.host).connect_timeout(terms.deadline);
+        config.host(&target.host).connect_timeout(timeouts.deadline);
     }
     if !target.login.user.is_empty() {
         config.user(&target.login.user);
@@ -224,7 +224,7 @@ fn config(target: &ConnectTarget, terms: SessionTimeouts, superuser: bool) -> Co
         _ => ChannelBinding::Prefer,
     });
 
-    let options = options(terms.statement_timeout.as_millis(), superuser);
+    let options = options(timeouts.statement_timeout.as_millis(), superuser);
     config.options(format!("{options} -c search_path=pg_catalog"));
     config
 }
@@ -256,12 +256,12 @@ pub async fn open_console(
 /// log each refusal as `FATAL`. If the role may not use them, connects without them.
 async fn connect_to(
     target: &ConnectTarget,
-    terms: SessionTimeouts,
+    timeouts: SessionTimeouts,
     driver: &mut JoinSet<()>,
 ) -> Result<Client, ConnectError> {
-    match connect_with(target, config(target, terms, !target.login.is_ordinary), driver).await {
+    match connect_with(target, config(target, timeouts, !target.login.is_ordinary), driver).await {
         Err(ConnectError::Postgres(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            connect_with(target, config(target, terms, false), driver).await
+            connect_with(target, config(target, timeouts, false), driver).await
         }
         connected => connected,
     }
@@ -342,11 +342,11 @@ impl ConnectError {
         let (reason, code) = match self {
             Self::Postgres(error) => {
                 let refusal = error.as_db_error().map(|refusal| refusal.message().to_owned());
-                let told = || match error.to_string().starts_with(TLS_FAILED) {
+                let text = || match error.to_string().starts_with(TLS_FAILED) {
                     true => format!("{TLS_FAILED}: {}", cause(&error)),
                     false => cause(&error),
                 };
-                (refusal.unwrap_or_else(told), error.code().map(|code| code.code().to_owned()))
+                (refusal.unwrap_or_else(text), error.code().map(|code| code.code().to_owned()))
             }
             Self::Tls(error) => (error.to_string(), None),
             Self::Nothing => ("no way to connect was tried".to_owned(), None),

@@ -85,14 +85,14 @@ pub enum StartRole {
 }
 
 /// Starts the server as a separate process, and returns as soon as the process exists. Users cannot
-/// override the parameters in `command_line`, as in Patroni. `may` is called just before the start,
+/// override the parameters in `command_line`, as in Patroni. `still_leader` is called just before the start,
 /// because the lease may have expired (F50).
 pub async fn start(
     paths: &Paths,
     stopped: Stopped,
     start: StartRole,
     command_line: &BTreeMap<String, String>,
-    may: impl FnOnce() -> bool,
+    still_leader: impl FnOnce() -> bool,
 ) -> Result<Postmaster, RunError> {
     let wanted = paths.clone();
     let log = run_blocking(move || prepare(&wanted, start))
@@ -110,7 +110,7 @@ pub async fn start(
         program = program.arg(format!("--{SYNC_AT_ONCE}"));
     }
     let program = past_stale_pid_file(paths, program);
-    if !may() {
+    if !still_leader() {
         return Err(RunError::TooLate);
     }
     drop(stopped);
@@ -128,7 +128,7 @@ pub async fn start(
 /// not safe, because a real server may start at the same time.
 pub fn past_stale_pid_file(paths: &Paths, program: Program) -> Program {
     match process::stranger_in_pid_file(paths) {
-        Some(stranger) => program.env("PG_GRANDPARENT_PID", stranger.to_string()),
+        Some(other_process) => program.env("PG_GRANDPARENT_PID", other_process.to_string()),
         None => program,
     }
 }

@@ -88,11 +88,11 @@ pub fn newer_history(wal: &Path, timeline: Timeline) -> bool {
 /// link.
 pub fn read_unwritten(errors: &str) -> Option<Lsn> {
     let line = errors.lines().find(|line| line.contains("error in WAL record at "))?;
-    let (_, said) = line.split_once("error in WAL record at ")?;
-    let (_, said) = said.split_once(": ")?;
-    let unwritten = said.starts_with("invalid record length at ")
-        || (said.starts_with("record with incorrect prev-link ") && said.contains(" at "));
-    let (_, position) = said.split_once(" at ").filter(|_| unwritten)?;
+    let (_, text) = line.split_once("error in WAL record at ")?;
+    let (_, text) = text.split_once(": ")?;
+    let unwritten = text.starts_with("invalid record length at ")
+        || (text.starts_with("record with incorrect prev-link ") && text.contains(" at "));
+    let (_, position) = text.split_once(" at ").filter(|_| unwritten)?;
     position.split([':', '\n']).next()?.trim().parse().ok()
 }
 
@@ -107,7 +107,7 @@ pub fn waldump(paths: &Paths, timeline: Timeline) -> Program {
 /// Returns the end of the printed record, from the error of `pg_waldump` about the next position.
 /// There is no record there, or the page is empty or contains old data.
 pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
-    let (at, said) = errors.split_once("error in WAL record at ")?.1.split_once(": ")?;
+    let (at, text) = errors.split_once("error in WAL record at ")?.1.split_once(": ")?;
     // Compare numbers, because Postgres 19 prints an LSN with leading zeros.
     if at.parse().ok() != Some(checkpoint)
         || records.lines().count() != 1
@@ -115,7 +115,7 @@ pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
     {
         return None;
     }
-    if !said.starts_with("invalid magic number ") && !said.starts_with("unexpected pageaddr ") {
+    if !text.starts_with("invalid magic number ") && !text.starts_with("unexpected pageaddr ") {
         return read_unwritten(errors);
     }
     // `len (rec/tot):    114/   114,`: records are aligned to 8 bytes, and this one ends with its
@@ -123,7 +123,7 @@ pub fn read_end(records: &str, errors: &str, checkpoint: Lsn) -> Option<Lsn> {
     let (_, length) = records.split_once("len (rec/tot):")?.1.split_once('/')?;
     let length: u64 = length.split(',').next()?.trim().parse().ok()?;
     let end = (checkpoint.0 + length).next_multiple_of(8);
-    let (_, offset) = said.split_once("offset ")?;
+    let (_, offset) = text.split_once("offset ")?;
     let offset: u64 = offset.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()?;
     (end.is_multiple_of(PAGE) && offset.is_multiple_of(PAGE)).then_some(Lsn(end))
 }

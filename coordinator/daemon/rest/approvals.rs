@@ -176,7 +176,7 @@ impl CommandRunner {
         let object = &request.subject.object;
         let found = self.records.entry(object).await;
         let (entry, identity) = found.ok_or_else(|| format!("{object} is not there any more"))?;
-        let (who, leave) = match request.level {
+        let (who, authorization) = match request.level {
             ApprovalLevel::TwoPerson => {
                 (format!("{} and {}", name(&request.requester), name(by)), PurgeAuthorization::TwoPeople)
             }
@@ -186,7 +186,7 @@ impl CommandRunner {
         let order = PurgeOrder {
             entry: entry.clone(),
             identity: Some(identity),
-            leave,
+            leave: authorization,
             who,
             why: request.reason.clone(),
         };

@@ -102,13 +102,13 @@ impl CommandRunner {
                 Some(url) => self.client.ask("GET", url, None, TIMEOUT).await.ok(),
                 None => None,
             };
-            if let Some(said) = answer.and_then(|answer| answer.json()) {
-                let untested = said.pointer("/patroni/untested").and_then(serde_json::Value::as_str);
+            if let Some(document) = answer.and_then(|answer| answer.json()) {
+                let untested = document.pointer("/patroni/untested").and_then(serde_json::Value::as_str);
                 match untested {
                     Some(why) if why.contains("failed") => {
                         return CommandReply::text(503, format!("Switchover failed: on {name} {why}"));
                     }
-                    None if said.get("role").and_then(serde_json::Value::as_str) == Some("primary") => {
+                    None if document.get("role").and_then(serde_json::Value::as_str) == Some("primary") => {
                         return CommandReply::text(200, format!("Successfully switched over to \"{name}\""));
                     }
                     _ => {}
@@ -190,16 +190,16 @@ impl CommandRunner {
         let meant = |name: &&NodeName| {
             *name != leader && request.candidate.as_deref().is_none_or(|candidate| candidate == name.as_str())
         };
-        let mut told = Vec::new();
+        let mut texts = Vec::new();
         for name in view.members.keys().filter(meant) {
             let Some(answer) = self.answer(view.members.get(name)?).await.filter(may_lead) else { continue };
             let lacking = missing_on_member(cluster, view, Some(&there), answer.logical_slots.as_ref());
             if lacking.is_empty() {
                 return None;
             }
-            told.push(left_behind_text(name.as_str(), &lacking));
+            texts.push(left_behind_text(name.as_str(), &lacking));
         }
-        (!told.is_empty()).then(|| told.join("; "))
+        (!texts.is_empty()).then(|| texts.join("; "))
     }
 
     async fn answer(&self, member: &Member) -> Option<PeerAnswer> {

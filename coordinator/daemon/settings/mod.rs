@@ -64,8 +64,8 @@ impl LocalConnection {
         let port = running.as_ref().and_then(|file| file.port).unwrap_or(listen.port);
         let elsewhere = |host: &String| host != "*" && !listen.addresses.contains(host);
         let host = running.as_ref().and_then(|file| file.listen.clone()).filter(elsewhere);
-        let told = running.and_then(|file| file.socket_dir).filter(|dir| dir.starts_with('/'));
-        let socket = told.or_else(|| socket_directory(postgres)).filter(|_| postgresql.use_unix_socket);
+        let socket_dir = running.and_then(|file| file.socket_dir).filter(|dir| dir.starts_with('/'));
+        let socket = socket_dir.or_else(|| socket_directory(postgres)).filter(|_| postgresql.use_unix_socket);
         let mut address = postgresql.connect_address.clone();
         if address.port == listen.port {
             address.port = port;

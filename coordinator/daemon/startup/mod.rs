@@ -383,8 +383,8 @@ async fn refuse_duplicate(node: &NodeConfig, view: &ClusterView, client: &RestCl
         }
     };
     // Another program may use that port now.
-    let is_member = |said: &serde_json::Value| {
-        said.get("state").is_some() && peers::is_answer_of(said, &node.scope, &node.name)
+    let is_member = |document: &serde_json::Value| {
+        document.get("state").is_some() && peers::is_answer_of(document, &node.scope, &node.name)
     };
     if answer.json().as_ref().is_some_and(is_member) {
         bail!(

@@ -25,13 +25,13 @@ pub fn is_first() -> bool {
 pub fn run() -> anyhow::Result<i32> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (tell, mut told) = mpsc::channel(16);
+        let (sender, mut receiver) = mpsc::channel(16);
         let mut listening = JoinSet::new();
         for passed in PASSED_ON {
             let mut came = signal(SignalKind::from_raw(passed.as_raw()))?;
-            let tell = tell.clone();
+            let sender = sender.clone();
             listening.spawn(async move {
-                while came.recv().await.is_some() && tell.send(passed).await.is_ok() {}
+                while came.recv().await.is_some() && sender.send(passed).await.is_ok() {}
             });
         }
         let mut children = signal(SignalKind::child())?;
@@ -46,7 +46,7 @@ pub fn run() -> anyhow::Result<i32> {
             tokio::select! {
                 _ = children.recv() => {}
                 // An error means that the daemon has just ended. The next round reaps it.
-                Some(passed) = told.recv() => drop(kill_process(daemon, passed)),
+                Some(passed) = receiver.recv() => drop(kill_process(daemon, passed)),
             }
         }
     })

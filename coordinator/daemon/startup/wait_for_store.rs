@@ -74,8 +74,8 @@ pub(super) async fn wait(
                 }
                 Some(asked.answer)
             }
-            told = found.signals.recv() => {
-                if told != Some(Signal::Reload) {
+            signal = found.signals.recv() => {
+                if signal != Some(Signal::Reload) {
                     if grace.is_some() {
                         stop_primary(&paths, "the daemon ends and cannot hand over", retries).await;
                     }
@@ -126,7 +126,7 @@ async fn keep_trying(
         );
         return std::future::pending().await;
     }
-    let mut said = RateLimit::default();
+    let mut log_limit = RateLimit::default();
     loop {
         let reached = tokio::select! {
             reached = try_once(&connection, keys) => reached,
@@ -139,7 +139,7 @@ async fn keep_trying(
                 rest.note_wait(&why, connection.way_out());
                 // Ignore digits, because the waiting time is different in each message.
                 let gist: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
-                if said.allows_rarely(&gist, Moment::now()) {
+                if log_limit.allows_rarely(&gist, Moment::now()) {
                     tracing::warn!("waiting on {why}{}", connection.advice());
                 }
             }
@@ -188,7 +188,7 @@ async fn try_once(
 
 /// Stops a server that may take writes. Tries until it has stopped.
 pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
-    let mut said = false;
+    let mut is_logged = false;
     loop {
         let of = paths.clone();
         let found = run_blocking(move || {
@@ -205,7 +205,7 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
         let done = match found.await {
             Ok(None) => return retries.succeeded(STOP),
             Ok(Some(postmaster)) => {
-                if !said {
+                if !is_logged {
                     tracing::error!("Postgres is stopped: {why}");
                 }
                 start_stop::stop(paths, &postmaster, ShutdownMode::Fast, TIMEOUT)
@@ -227,7 +227,7 @@ pub async fn stop_primary(paths: &Paths, why: &str, retries: &Retries) {
                 }
             }
         }
-        said = true;
+        is_logged = true;
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

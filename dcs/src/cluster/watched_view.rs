@@ -119,17 +119,17 @@ impl Dcs {
 
     async fn follow_on(&self) {
         let mut pauses = RetryDelays::new(Duration::from_millis(50), Duration::from_secs(1));
-        let mut fold: Option<ViewBuilder> = None;
-        let mut said = None;
+        let mut builder: Option<ViewBuilder> = None;
+        let mut logged = None;
         loop {
             let sent = Moment::now();
-            let failed = match fold.take() {
+            let failed = match builder.take() {
                 None => {
                     match self.backend().load(&self.keys().prefix(), Timeouts::within(OPEN_TIMEOUT)).await {
                         Ok(snapshot) => {
                             let listed = ViewBuilder::new(snapshot);
                             self.publish(&listed, sent);
-                            fold = Some(listed);
+                            builder = Some(listed);
                             continue;
                         }
                         Err(error) => error,
@@ -141,35 +141,35 @@ impl Dcs {
                         continue;
                     }
                     error => {
-                        fold = Some(current);
+                        builder = Some(current);
                         error
                     }
                 },
             };
-            self.log_loss(&failed, &mut said);
+            self.log_loss(&failed, &mut logged);
             tokio::time::sleep(pauses.next()).await;
         }
     }
 
     /// Opens the watch and applies its events until an error occurs. If the watch breaks, it is
     /// opened once more before the store counts as lost.
-    async fn watch_on(&self, fold: &mut ViewBuilder, pauses: &mut RetryDelays) -> StoreError {
+    async fn watch_on(&self, builder: &mut ViewBuilder, pauses: &mut RetryDelays) -> StoreError {
         loop {
             let sent = Moment::now();
-            let from = Revision(fold.revision + 1);
+            let from = Revision(builder.revision + 1);
             let opened =
                 self.backend().watch(&self.keys().prefix(), from, Timeouts::within(OPEN_TIMEOUT)).await;
             let mut watch = match opened {
                 Ok(watch) => watch,
                 Err(error) => return error,
             };
-            self.publish(fold, sent);
+            self.publish(builder, sent);
             let error = loop {
                 match watch.next().await {
                     Ok(batch) if batch.events.is_empty() => self.note_answer(Moment::now()),
                     Ok(batch) => {
-                        let folded = fold.apply_batch(batch);
-                        self.publish(fold, Moment::now());
+                        let folded = builder.apply_batch(batch);
+                        self.publish(builder, Moment::now());
                         match folded {
                             Ok(_) => pauses.reset(),
                             Err(doubt) => return doubt,
@@ -190,8 +190,8 @@ impl Dcs {
         }
     }
 
-    fn publish(&self, fold: &ViewBuilder, reached: Moment) {
-        let view = json::view(self.keys(), fold.records.values(), Revision(fold.revision));
+    fn publish(&self, builder: &ViewBuilder, reached: Moment) {
+        let view = json::view(self.keys(), builder.records.values(), Revision(builder.revision));
         self.seen().send_if_modified(|seen| {
             let same = |old: &Arc<ClusterView>| {
                 ClusterView { revision: view.revision, ..ClusterView::clone(old) } == view
@@ -212,15 +212,15 @@ impl Dcs {
     }
 
     /// Logs that the store is lost, and again when the reason changes.
-    fn log_loss(&self, why: &StoreError, said: &mut Option<Discriminant<StoreError>>) {
+    fn log_loss(&self, why: &StoreError, logged: &mut Option<Discriminant<StoreError>>) {
         let was_there = self.seen().send_if_modified(|seen| {
             seen.lost = Some(why.to_string());
             std::mem::replace(&mut seen.reachable, false)
         });
         let kind = std::mem::discriminant(why);
-        if was_there || *said != Some(kind) {
+        if was_there || *logged != Some(kind) {
             tracing::warn!("the store is lost, trying on: {why}");
-            *said = Some(kind);
+            *logged = Some(kind);
         }
     }
 }

@@ -97,11 +97,11 @@ pub async fn top(access: &ClusterAccess, batch: bool) -> anyhow::Result<()> {
     let mut state = TopState::new(access.cluster(), !no_color);
     let mut screen = Screen::open(batch)?;
     let mut events = events(batch);
-    let (tell, mut news) = mpsc::unbounded_channel();
+    let (sender, mut news) = mpsc::unbounded_channel();
     let reading = async {
         let mut reader = read::TopReader::new(access);
         // The receiver lives as long as this loop.
-        while tell.send(reader.read().await).is_ok() {
+        while sender.send(reader.read().await).is_ok() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

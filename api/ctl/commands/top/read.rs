@@ -57,12 +57,12 @@ impl<'a> TopReader<'a> {
     /// If neither the store nor a member answers.
     pub async fn read(&mut self) -> anyhow::Result<TopSnapshot> {
         let seen = self.access.read_state().await?;
-        let told = prompt::keep_notes(true);
+        let notes = prompt::keep_notes(true);
         // A note is shown once, and is valid until the store answers again.
         if seen.history().is_some() {
             self.notes.clear();
         }
-        self.notes.extend(told);
+        self.notes.extend(notes);
         let members = &seen.member_list.members;
         let question = format!("why?last={DECISIONS}");
         let said = join_all(members.iter().map(|member| self.ask(member, &question)));
@@ -75,9 +75,10 @@ impl<'a> TopReader<'a> {
             members.iter().zip(said).filter_map(|(member, said)| Some((member.name.clone(), said?)));
         let answers = answers.collect();
         if self.round.is_multiple_of(APPROVALS_EVERY) {
-            let told = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
-            let told = members.iter().zip(&told).filter_map(|(member, told)| Some((member, told.as_ref()?)));
-            self.approvals = told.flat_map(waiting).collect();
+            let notes = join_all(members.iter().map(|member| self.ask(member, "approvals"))).await;
+            let notes =
+                members.iter().zip(&notes).filter_map(|(member, notes)| Some((member, notes.as_ref()?)));
+            self.approvals = notes.flat_map(waiting).collect();
         }
         self.round = self.round.wrapping_add(1);
         Ok(TopSnapshot {

@@ -241,11 +241,12 @@ impl TopState {
     /// What keeps a member from leading: `Some("")` if there is nothing, `None` if it is not known.
     #[must_use]
     pub fn obstacle(&self, member: &ListedMember) -> Option<&str> {
-        let told = |by: &str| self.picture.answers.get(by)?.get("obstacles")?.get(&member.name);
+        let obstacle_by = |by: &str| self.picture.answers.get(by)?.get("obstacles")?.get(&member.name);
         // The member's own answer comes first, because only it knows the problems of its host.
-        let told = [told(&member.name), self.leader().and_then(|leader| told(&leader.name))];
-        let text = told.into_iter().flatten().find_map(Value::as_str);
-        text.or(told.iter().any(Option::is_some).then_some(""))
+        let obstacle_by =
+            [obstacle_by(&member.name), self.leader().and_then(|leader| obstacle_by(&leader.name))];
+        let text = obstacle_by.into_iter().flatten().find_map(Value::as_str);
+        text.or(obstacle_by.iter().any(Option::is_some).then_some(""))
     }
 
     /// What a person should look at, one sentence each.
@@ -259,8 +260,8 @@ impl TopState {
                     "{name} does not answer: start matriarch on its host, or correct the network to its REST port"
                 ));
             }
-            let told = self.picture.answers.get(name).and_then(|said| said.get("retrying"));
-            list.extend(retrying::read(told).iter().map(|one| format!("{name} {}", retrying::line(one))));
+            let retrying = self.picture.answers.get(name).and_then(|document| document.get("retrying"));
+            list.extend(retrying::read(retrying).iter().map(|one| format!("{name} {}", retrying::line(one))));
             if member.restart.pending {
                 list.push(format!("{name} must be restarted to use its new settings"));
             }
@@ -286,11 +287,12 @@ impl TopState {
     /// The last decisions of all members with their names, newest first.
     #[must_use]
     pub fn decisions(&self) -> Vec<(&str, DecisionSummary)> {
-        let read = |said: &Value| -> Option<Vec<DecisionSummary>> {
-            serde_json::from_value(said.get("history")?.clone()).ok()
+        let read = |document: &Value| -> Option<Vec<DecisionSummary>> {
+            serde_json::from_value(document.get("history")?.clone()).ok()
         };
-        let of = |(name, said)| read(said).unwrap_or_default().into_iter().map(move |one| (name, one));
-        let answers = self.picture.answers.iter().map(|(name, said)| (name.as_str(), said));
+        let of =
+            |(name, document)| read(document).unwrap_or_default().into_iter().map(move |one| (name, one));
+        let answers = self.picture.answers.iter().map(|(name, document)| (name.as_str(), document));
         let mut all: Vec<(&str, DecisionSummary)> = answers.flat_map(of).collect();
         all.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at));
         all
@@ -299,8 +301,8 @@ impl TopState {
     /// The answer of a member to `GET /why`: the reason for its last decision, and its steps.
     #[must_use]
     pub fn because(&self, member: &ListedMember) -> Option<(&str, Vec<&str>)> {
-        let said = self.picture.answers.get(&member.name)?;
-        let steps = said.get("steps").and_then(Value::as_array);
-        Some((text(said, "because"), steps.into_iter().flatten().filter_map(Value::as_str).collect()))
+        let document = self.picture.answers.get(&member.name)?;
+        let steps = document.get("steps").and_then(Value::as_array);
+        Some((text(document, "because"), steps.into_iter().flatten().filter_map(Value::as_str).collect()))
     }
 }

@@ -28,8 +28,8 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
         let lines = "the configuration names no store: write raft: or etcd3:, or matriarch: {single: true} for a node alone";
         return (None, problem(lines));
     };
-    let way = StoreConnection::Network(Box::new(store.clone()));
-    let (name, place) = (way.names().0, way.address());
+    let connection = StoreConnection::Network(Box::new(store.clone()));
+    let (name, place) = (connection.names().0, connection.address());
     let asked = async {
         let dcs = Dcs::connect(store, ClusterKeys::new(&node.namespace, &node.scope), TIMEOUT).await?;
         dcs.load().await
@@ -51,12 +51,14 @@ pub(super) async fn check_store(node: &NodeConfig) -> (Option<ClusterView>, Doct
             (None, warning(text))
         }
         Ok(Err(error)) => {
-            let text = format!("{name}{place} cannot be used: {}{}", error_chain(&error), way.advice());
+            let text =
+                format!("{name}{place} cannot be used: {}{}", error_chain(&error), connection.advice());
             (None, problem(text))
         }
-        Err(_) => {
-            (None, problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, way.advice())))
-        }
+        Err(_) => (
+            None,
+            problem(format!("{name}{place} has not answered for {:?}{}", TIMEOUT * 2, connection.advice())),
+        ),
     }
 }
 

@@ -63,8 +63,8 @@ pub(super) async fn take_reflink(subject: &SnapshotSource) -> anyhow::Result<Pat
     // If the caller stops waiting, it may start the server. The copy is then discarded, because its
     // files may differ in time.
     let given_up = CancelOnDrop(Arc::new(AtomicBool::new(false)));
-    let (subject, told) = (subject.clone(), Arc::clone(&given_up.0));
-    let copied = run_blocking(move || copy(&subject, &told)).await;
+    let (subject, is_given_up) = (subject.clone(), Arc::clone(&given_up.0));
+    let copied = run_blocking(move || copy(&subject, &is_given_up)).await;
     drop(given_up);
     Ok(copied?)
 }

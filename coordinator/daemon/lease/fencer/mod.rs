@@ -147,8 +147,9 @@ impl FencerClient {
             self.ordered.notify_one();
             state.number
         };
-        let heard = |report: &Option<FencerReport>| report.is_none_or(|report| report.number >= number);
-        let settled = tokio::time::timeout(2 * CONFIRM_TIMEOUT, reports.wait_for(heard)).await;
+        let is_confirmed =
+            |report: &Option<FencerReport>| report.is_none_or(|report| report.number >= number);
+        let settled = tokio::time::timeout(2 * CONFIRM_TIMEOUT, reports.wait_for(is_confirmed)).await;
         settled.map_err(|_| Unguarded::NotShortened)?.map_err(|_| Unguarded::NotShortened).map(drop)
     }
 
@@ -218,19 +219,19 @@ impl FencerClient {
             signalled: Duration::from_micros(fired.signalled_us),
             gone: Duration::from_micros(fired.gone_us),
         });
-        let said = report.unwrap_or_default();
+        let reported = report.unwrap_or_default();
         FencerStatus {
             running: report.is_some(),
-            armed: said.armed,
-            woke: Duration::from_nanos(said.woke),
-            woke_worst: Duration::from_nanos(said.woke_worst),
-            kills: said.kills,
+            armed: reported.armed,
+            woke: Duration::from_nanos(reported.woke),
+            woke_worst: Duration::from_nanos(reported.woke_worst),
+            kills: reported.kills,
             last,
-            watchdog: match said.watch {
+            watchdog: match reported.watch {
                 WatchdogState::Active(seconds) => Some(Duration::from_secs(seconds)),
                 _ => None,
             },
-            firewall: said.firewall == FirewallState::Active,
+            firewall: reported.firewall == FirewallState::Active,
         }
     }
 
@@ -243,11 +244,11 @@ impl FencerClient {
     /// so it takes effect even if this daemon ends first.
     fn send_initial_command(&self, link: &OwnedFd) {
         let mut state = self.state();
-        if let Some(home) = state.wanted.clone() {
+        if let Some(data_dir) = state.wanted.clone() {
             state.number += 1;
             send_without_blocking(
                 link,
-                &state.arm_command(&home),
+                &state.arm_command(&data_dir),
                 state.postmaster.as_ref().map(|(_, handle)| handle),
             );
         }
@@ -297,16 +298,16 @@ impl FencerClientState {
     fn send_command(&mut self) {
         (self.told, self.remote.current) = (self.link.is_some(), None);
         match self.wanted.clone() {
-            Some(home) => self.send(&self.arm_command(&home), true),
+            Some(data_dir) => self.send(&self.arm_command(&data_dir), true),
             None => self.send(&FencerCommand::Disarm { number: self.number }, false),
         }
     }
 
-    fn arm_command(&self, home: &DataDirIdentity) -> FencerCommand {
+    fn arm_command(&self, data_dir: &DataDirIdentity) -> FencerCommand {
         let now = Now::read();
         let deadline = self.latest.filter(|latest| !latest.has_passed(now));
         let deadline = deadline.unwrap_or_else(|| Deadline::grace(self.grace, now));
-        FencerCommand::Arm { number: self.number, deadline, home: home.clone() }
+        FencerCommand::Arm { number: self.number, deadline, home: data_dir.clone() }
     }
 
     fn send(&self, order: &FencerCommand, with_postmaster: bool) {

@@ -193,17 +193,17 @@ async fn read_reports(
     mut last: FencerReport,
 ) -> &'static str {
     let mut buffer = vec![0; LARGEST];
-    let mut heard = Moment::now();
+    let mut last_report = Moment::now();
     loop {
         let expected = fence.awaits_answer(&last);
-        let time_limit = Moment::now().until(heard + ANSWER_TIMEOUT);
+        let time_limit = Moment::now().until(last_report + ANSWER_TIMEOUT);
         let said = tokio::select! {
             biased;
             said = mouth.recv(&mut buffer) => said,
             () = fence.ordered.notified() => {
                 if !expected {
                     // The time limit for the answer starts now.
-                    heard = Moment::now();
+                    last_report = Moment::now();
                 }
                 continue;
             }
@@ -218,7 +218,7 @@ async fn read_reports(
         };
         let Ok(said @ 1..) = said else { return "has ended" };
         let Some(report) = buffer.get(..said).and_then(FencerReport::decode) else { continue };
-        heard = Moment::now();
+        last_report = Moment::now();
         fence.log_change(last.watch, report.watch);
         fence.note_firewall(last.firewall, report.firewall);
         remote::log_changes(last.remote, report.remote);
@@ -283,7 +283,7 @@ async fn last_kill(launch: &FencerLaunch) -> Option<LastKill> {
 async fn is_unlogged(launch: &FencerLaunch, fired: &LastKill) -> bool {
     let (note, at) = (launch.folder.join(TOLD), fired.at.to_string());
     let known = without_blocking(move || {
-        let known = fs::read_to_string(&note).is_ok_and(|told| told == at);
+        let known = fs::read_to_string(&note).is_ok_and(|is_logged| is_logged == at);
         fs::write(&note, at).map_err(FencerStartError::Start)?;
         Ok(known)
     });

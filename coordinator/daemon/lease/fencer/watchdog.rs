@@ -73,12 +73,12 @@ impl FencerClient {
 
     /// Returns why this node may not lead, if a required watchdog cannot be used.
     pub fn without_watchdog(&self) -> Option<String> {
-        let said = self.reports.borrow().map(|report| report.watch).unwrap_or_default();
+        let reported = self.reports.borrow().map(|report| report.watch).unwrap_or_default();
         let state = self.state();
         let wanted = state.watch.as_ref().filter(|wanted| wanted.required)?;
         let device = &wanted.settings.device;
         let refused = state.refused.filter(|(when, _)| Moment::now().since(*when) < PAUSE_AFTER_FAILURE);
-        match (said, refused) {
+        match (reported, refused) {
             (WatchdogState::Active(_), _) => None,
             (WatchdogState::Off, None) => {
                 access_error(device).map(|error| message(device, WatchdogState::Failed(error)))

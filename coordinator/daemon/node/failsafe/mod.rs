@@ -370,17 +370,19 @@ impl FailsafeCalls {
         let FailsafeQuestion { held, span, votes } = *question;
         let (epoch, sent) = (held.epoch, Moment::now());
         let before = self.known.get(name);
-        if before.is_some_and(|leave| leave.open) {
+        if before.is_some_and(|promise_answer| promise_answer.open) {
             return;
         }
-        let (given, at) = before.map_or((None, None), |leave| (leave.given, leave.at));
-        let said = before.map_or(FailsafeReply::Nothing, |leave| leave.said.clone());
+        let (given, at) =
+            before.map_or((None, None), |promise_answer| (promise_answer.given, promise_answer.at));
+        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.said.clone());
         let Some(url) = url else {
-            let said = FailsafeReply::Refused("it has published no api_url".to_owned());
-            self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: false, said, given, at });
+            let reply = FailsafeReply::Refused("it has published no api_url".to_owned());
+            self.known
+                .insert(name.clone(), FailsafeAnswer { asked: sent, open: false, said: reply, given, at });
             return;
         };
-        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, said, given, at });
+        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, said: reply, given, at });
         self.asked_at.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
         self.revision = held.revision;
@@ -402,27 +404,29 @@ impl FailsafeCalls {
     ) {
         let (epoch, span, sent) = (question.held.epoch, question.span, Moment::now());
         let before = self.known.get(me);
-        if before.is_some_and(|leave| leave.open) {
+        if before.is_some_and(|promise_answer| promise_answer.open) {
             return;
         }
-        let given = before.and_then(|leave| leave.given);
-        let said = before.map_or(FailsafeReply::Nothing, |leave| leave.said.clone());
-        self.known.insert(me.clone(), FailsafeAnswer { asked: sent, open: true, said, given, at: None });
+        let given = before.and_then(|promise_answer| promise_answer.given);
+        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.said.clone());
+        self.known
+            .insert(me.clone(), FailsafeAnswer { asked: sent, open: true, said: reply, given, at: None });
         let me = me.clone();
         self.open.spawn(async move {
-            let said = match vote.await {
+            let reply = match vote.await {
                 Ok(_) => FailsafeReply::Promised,
                 Err(refusal) => FailsafeReply::Refused(refusal.to_string()),
             };
             let asked = MemberPromise { epoch, sent, span, forgetful: false };
-            (me, Some(asked), FailsafeResult { log_limit: said, forgetful: false, at: None })
+            (me, Some(asked), FailsafeResult { log_limit: reply, forgetful: false, at: None })
         });
     }
 
     /// The members that promised in this epoch, with the URL that was asked.
     pub fn promised(&self, epoch: Epoch) -> Vec<(NodeName, String)> {
-        let of = |leave: &FailsafeAnswer| leave.given.is_some_and(|given| given.epoch == epoch);
-        let promised = self.known.iter().filter(|(_, leave)| of(leave));
+        let of =
+            |promise_answer: &FailsafeAnswer| promise_answer.given.is_some_and(|given| given.epoch == epoch);
+        let promised = self.known.iter().filter(|(_, promise_answer)| of(promise_answer));
         promised.filter_map(|(name, _)| Some((name.clone(), self.asked_at.get(name)?.clone()))).collect()
     }
 
@@ -435,10 +439,10 @@ impl FailsafeCalls {
         about: &Map<String, Value>,
     ) {
         self.known.remove(name);
-        let word = with(about, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
+        let body = with(about, lease_fields(epoch, self.revision, Moment::now(), Duration::ZERO, false));
         let (client, name) = (self.client.clone(), name.clone());
         self.open.spawn(async move {
-            let _ = client.ask("POST", &url, Some(&word), TIMEOUT).await;
+            let _ = client.ask("POST", &url, Some(&body), TIMEOUT).await;
             (name, None, FailsafeResult::nothing())
         });
     }
@@ -446,29 +450,29 @@ impl FailsafeCalls {
     /// Processes the next answer. Pends while no question is open.
     pub async fn next(&mut self) {
         match self.open.join_next().await {
-            Some(Ok((name, Some(asked), heard))) => {
-                if let Some(leave) = self.known.get_mut(&name) {
-                    if heard.log_limit == FailsafeReply::Promised {
-                        leave.given = Some(asked);
+            Some(Ok((name, Some(asked), reply))) => {
+                if let Some(promise_answer) = self.known.get_mut(&name) {
+                    if reply.log_limit == FailsafeReply::Promised {
+                        promise_answer.given = Some(asked);
                     }
-                    leave.at = heard.at.or(leave.at);
-                    (leave.said, leave.open) = (heard.log_limit, false);
+                    promise_answer.at = reply.at.or(promise_answer.at);
+                    (promise_answer.said, promise_answer.open) = (reply.log_limit, false);
                 }
             }
             Some(Ok(_)) => {}
             Some(Err(error)) => {
                 tracing::error!(%error, "a question to a member panicked");
                 // It is not known which member this was, so ask all open ones again.
-                self.known.retain(|_, leave| !leave.open);
+                self.known.retain(|_, promise_answer| !promise_answer.open);
             }
             None => std::future::pending().await,
         }
     }
 }
 
-fn with(about: &Map<String, Value>, terms: Value) -> Value {
+fn with(about: &Map<String, Value>, fields: Value) -> Value {
     let mut body = about.clone();
-    body.insert("matriarch".to_owned(), terms);
+    body.insert("matriarch".to_owned(), fields);
     Value::Object(body)
 }
 

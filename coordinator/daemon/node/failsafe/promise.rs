@@ -229,9 +229,9 @@ impl Promises {
 
     /// Stores the slot positions that the leader has sent.
     pub fn store_slots(&self, body: &Value) {
-        let told = body.get("slots").and_then(Value::as_object);
-        let Some(told) = told else { return };
-        let slots = told.iter().filter_map(|(name, at)| Some((name.clone(), Lsn(at.as_u64()?))));
+        let slots_field = body.get("slots").and_then(Value::as_object);
+        let Some(slots_field) = slots_field else { return };
+        let slots = slots_field.iter().filter_map(|(name, at)| Some((name.clone(), Lsn(at.as_u64()?))));
         *self.slots.lock().unwrap_or_else(PoisonError::into_inner) = slots.collect();
     }
 

@@ -96,9 +96,9 @@ impl Node {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let server_status = self.postgres.instance.last_status().cloned();
         let data = self.postgres.instance.data(&self.config.settings, None);
-        let unseen = self.unseen_primary(&data);
-        let state = self.state(server_status.is_some() || unseen.is_some());
-        let role = match unseen {
+        let unobserved = self.unseen_primary(&data);
+        let state = self.state(server_status.is_some() || unobserved.is_some());
+        let role = match unobserved {
             Some(_) => PostgresRole::Primary,
             None => self.role(server_status.as_ref().map(|(_, server_status)| server_status), &data),
         };
@@ -115,18 +115,18 @@ impl Node {
                 checked_at: server_status
                     .as_ref()
                     .map(|(at, _)| *at)
-                    .or(unseen.as_ref().map(|(at, _)| *at))
+                    .or(unobserved.as_ref().map(|(at, _)| *at))
                     .unwrap_or(now),
                 state,
                 role,
                 writable: !is_new
-                    && server_status.as_ref().map_or(unseen.is_some(), |(_, server_status)| {
+                    && server_status.as_ref().map_or(unobserved.is_some(), |(_, server_status)| {
                         !server_status.in_recovery && !server_status.closed
                     }),
                 server: server_status
                     .as_ref()
                     .map(|(_, server_status)| postgres_status(server_status))
-                    .or(unseen.map(|(_, server)| server)),
+                    .or(unobserved.map(|(_, server)| server)),
                 system_id: match (&server_status, &data) {
                     (Some((_, server_status)), _) => Some(server_status.system_id),
                     (None, DataDirState::Present(control)) => Some(control.system_id),
@@ -298,9 +298,13 @@ impl Node {
         }
         let record = self.member_record(status, lease);
         if let Some((before, lease, at)) = &self.publisher.writes.member {
-            let worth = self.changes_to_write(now.since(*at)).must_write_member(before, &record);
+            let must_write = self.changes_to_write(now.since(*at)).must_write_member(before, &record);
             let there = self.is_record_visible(before, now.since(*at));
-            if !worth && *lease == session.lease() && there && self.publisher.writes.has_sent_pause(&record) {
+            if !must_write
+                && *lease == session.lease()
+                && there
+                && self.publisher.writes.has_sent_pause(&record)
+            {
                 return;
             }
         }
@@ -325,10 +329,10 @@ impl Node {
     fn is_record_visible(&self, written: &Member, age: Duration) -> bool {
         let seen = self.store.watched.borrow();
         let Some(view) = &seen.view else { return true };
-        let told = view.members.get(&self.config.settings.node.name);
+        let listed = view.members.get(&self.config.settings.node.name);
         let late = self.publisher.writes.member.as_ref().is_some_and(|(_, _, at)| seen.reached <= *at);
-        late || told.is_some_and(|told| {
-            age < self.config.settings.cluster.loop_wait || told.equal_for_other_members(written)
+        late || listed.is_some_and(|listed| {
+            age < self.config.settings.cluster.loop_wait || listed.equal_for_other_members(written)
         })
     }
 

@@ -172,8 +172,12 @@ impl Program {
         self.run(deadline).await?.into_success(&program)
     }
 
-    /// Runs the program until it ends, and passes its standard error to `heard` as it arrives.
-    pub async fn watch(self, deadline: Duration, heard: impl FnMut(&[u8])) -> Result<Output, CommandError> {
+    /// Runs the program until it ends, and passes its standard error to `on_output` as it arrives.
+    pub async fn watch(
+        self,
+        deadline: Duration,
+        on_output: impl FnMut(&[u8]),
+    ) -> Result<Output, CommandError> {
         let program = self.name();
         let start = |source| CommandError::Start { program: program.clone(), source };
         let mut command = self.restricted();
@@ -190,7 +194,7 @@ impl Program {
         let (mut out, mut err) = (BoundedBuffer::first(KEEP_OUTPUT), BoundedBuffer::last(KEEP_ERRORS));
         let pipes = (child.stdout.take(), child.stderr.take());
         let done = {
-            let talk = read_output(pipes, &mut out, &mut err, heard);
+            let talk = read_output(pipes, &mut out, &mut err, on_output);
             let work = async {
                 tokio::pin!(talk);
                 tokio::select! {
@@ -298,18 +302,22 @@ async fn read_output(
     (stdout, stderr): (Option<ChildStdout>, Option<ChildStderr>),
     out: &mut BoundedBuffer,
     err: &mut BoundedBuffer,
-    heard: impl FnMut(&[u8]),
+    on_output: impl FnMut(&[u8]),
 ) {
-    tokio::join!(drain(stdout, out, |_| ()), drain(stderr, err, heard));
+    tokio::join!(drain(stdout, out, |_| ()), drain(stderr, err, on_output));
 }
 
-async fn drain(pipe: Option<impl AsyncRead + Unpin>, kept: &mut BoundedBuffer, mut heard: impl FnMut(&[u8])) {
+async fn drain(
+    pipe: Option<impl AsyncRead + Unpin>,
+    kept: &mut BoundedBuffer,
+    mut on_output: impl FnMut(&[u8]),
+) {
     let Some(mut pipe) = pipe else { return };
     let mut piece = vec![0; 8 << 10];
     while let Ok(count @ 1..) = pipe.read(&mut piece).await {
         let read = piece.get(..count).unwrap_or_default();
         kept.add(read);
-        heard(read);
+        on_output(read);
     }
 }
 

@@ -49,8 +49,14 @@ impl EtcdWatch {
             let silent = || ErrorClass::silent(&endpoint.url, true);
             match opened.unwrap_or_else(|_| Err(silent())) {
                 Ok(stream) => {
-                    let doubts = pool.server_changes();
-                    return Ok(Self { pool: Arc::clone(pool), endpoint, stream, doubts, due: None });
+                    let server_changes = pool.server_changes();
+                    return Ok(Self {
+                        pool: Arc::clone(pool),
+                        endpoint,
+                        stream,
+                        doubts: server_changes,
+                        due: None,
+                    });
                 }
                 Err(outcome) => {
                     if let Some(error) = pool.note_failure(&endpoint, outcome, true, &mut attempts) {

@@ -211,10 +211,10 @@ pub(crate) async fn send(
     security: &Security,
     address: &str,
     us: Hello,
-    word: ControlMessage,
+    message: ControlMessage,
 ) -> Result<(), LinkError> {
     let mut link = security.connect(address, us).await?;
-    link.sender.write(&Frame::Word(word)).await?;
+    link.sender.write(&Frame::Word(message)).await?;
     Ok(())
 }
 

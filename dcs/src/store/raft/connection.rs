@@ -247,8 +247,8 @@ impl Security {
         let mut sender = FrameWriter { stream: writer, seals: writes };
         if us.cluster != 0 && them.cluster != 0 && us.cluster != them.cluster {
             let why = LinkError::Cluster { ours: us.cluster, theirs: them.cluster };
-            let said = LinkError::Cluster { ours: them.cluster, theirs: us.cluster };
-            sender.write(&Frame::Word(ControlMessage::Refuse(said.to_string()))).await?;
+            let error = LinkError::Cluster { ours: them.cluster, theirs: us.cluster };
+            sender.write(&Frame::Word(ControlMessage::Refuse(error.to_string()))).await?;
             return Err(why);
         }
         Ok(RaftConnection { them, receiver, sender, proved })
@@ -280,10 +280,10 @@ async fn authenticate(
         frame::write(stream, &mut plain, &all).await?;
     }
     let theirs = frame::read(stream, &mut plain, LONGEST_HELLO).await?;
-    let fits = |(keys, _): &(ConnectionKeys, ClusterKey)| {
+    let is_valid = |(keys, _): &(ConnectionKeys, ClusterKey)| {
         theirs.chunks(PROOF).take(MOST_PASSWORDS).any(|proof| keys.is_proof(!first, proof))
     };
-    let common = keys.into_iter().find(fits);
+    let common = keys.into_iter().find(is_valid);
     if !first {
         // An empty proof means that no password matches.
         let proof = common.as_ref().and_then(|(keys, _)| keys.proof(false));

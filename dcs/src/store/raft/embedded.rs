@@ -118,7 +118,7 @@ impl EmbeddedMember {
         let us = (log.identity.member, config.name.clone().unwrap_or_default(), address.to_string());
         let (change, changes) = mpsc::channel(CHANGES);
         let transport = Arc::new(Transport::new(us, security, (inputs, change), introduction));
-        let (tell, ended) = watch::channel(None);
+        let (sender, ended) = watch::channel(None);
         let (stop, mut stopping) = watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let no_thread = |error: std::io::Error| {
@@ -127,7 +127,7 @@ impl EmbeddedMember {
         let runtime = runtime.map_err(no_thread)?;
         let (raft, timing) = (Arc::clone(&transport), timing(config));
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
-            let ring = raft.ring.clone();
+            let event_log = raft.ring.clone();
             let member = async {
                 tokio::select! {
                     ended = serve(raft, (log, timing), taken, listener, (others, not_alone)) => ended,
@@ -136,7 +136,7 @@ impl EmbeddedMember {
                 }
             };
             let running = std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(member)));
-            ring.set_reachable(Presence::Ended);
+            event_log.set_reachable(Presence::Ended);
             let why = match running {
                 Ok(Ok(())) => "it was stopped".to_owned(),
                 Ok(Err(error)) => error.to_string(),
@@ -146,7 +146,7 @@ impl EmbeddedMember {
             };
             // This waits for a write to the disk, and closes all connections.
             drop(runtime);
-            tell.send_replace(Some(why));
+            sender.send_replace(Some(why));
         });
         thread.map_err(no_thread)?;
         Ok(Self(Arc::new(EmbeddedInner { transport, stop, changes: Mutex::new(changes), ended })))

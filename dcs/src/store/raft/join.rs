@@ -36,7 +36,7 @@ enum JoinDecision {
 /// says why, and what the operator must do.
 pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_alone: Option<String>) {
     let partners: BTreeSet<String> = partners.into_iter().collect();
-    let mut said: BTreeMap<String, Moment> = BTreeMap::new();
+    let mut logged: BTreeMap<String, Moment> = BTreeMap::new();
     if partners.is_empty() && transport.introduction.borrow().cluster == 0 {
         tokio::time::sleep(SINGLE_MEMBER_WAIT).await;
     }
@@ -77,8 +77,8 @@ pub(crate) async fn find(transport: Arc<Transport>, partners: Vec<String>, not_a
         transport.set_awaited(&waits);
         let now = Moment::now();
         // Keep several messages, because an unreachable member can cause different errors in turn.
-        said.retain(|_, when| now.since(*when) < LOG_INTERVAL);
-        said.entry(waits).or_insert_with_key(|waits| {
+        logged.retain(|_, when| now.since(*when) < LOG_INTERVAL);
+        logged.entry(waits).or_insert_with_key(|waits| {
             tracing::warn!("the embedded store is not there yet: {waits}");
             now
         });
@@ -180,8 +180,9 @@ async fn ask_to_join(transport: &Arc<Transport>, cluster: u64, answers: &Introdu
             known = true;
         }
         let Ok(hello) = transport.hello() else { continue };
-        let word = ControlMessage::Join { member: transport.member, address: transport.address.clone() };
-        if them.cluster == cluster && client::send(&transport.security(), address, hello, word).await.is_ok()
+        let message = ControlMessage::Join { member: transport.member, address: transport.address.clone() };
+        if them.cluster == cluster
+            && client::send(&transport.security(), address, hello, message).await.is_ok()
         {
             asked += 1;
         }

@@ -129,9 +129,9 @@ impl RaftNode {
     /// Proposes to record a member's new name.
     fn name_change(&self) -> Option<RaftAction> {
         let known = &self.machine;
-        let told = self.transport.names().into_iter();
+        let names = self.transport.names().into_iter();
         let mut new =
-            told.filter(|(id, name)| known.members.contains_key(id) && known.names.get(id) != Some(name));
+            names.filter(|(id, name)| known.members.contains_key(id) && known.names.get(id) != Some(name));
         new.next().map(|(member, name)| RaftAction::Name { member, name })
     }
 
@@ -174,12 +174,12 @@ impl RaftNode {
     fn admission(&mut self) -> Option<RaftAction> {
         let (member, address) = self.membership.joins.pop_first()?;
         let is_member = self.machine.members.contains_key(&member);
-        let may = self.machine.admitted.contains(&address)
+        let is_allowed = self.machine.admitted.contains(&address)
             || self.machine.members.values().any(|known| *known == address);
         // If the old member at this address still answers, refuse the new one.
         let former = self.machine.members.iter().find(|(_, known)| **known == address);
         let alive = former.is_some_and(|(id, _)| self.is_active(*id, Moment::now()));
-        if is_member || !may || alive || self.machine.removed.contains(&member) {
+        if is_member || !is_allowed || alive || self.machine.removed.contains(&member) {
             return None;
         }
         Some(RaftAction::Learn { member, address })
@@ -196,8 +196,8 @@ impl RaftNode {
                         "no member of the embedded store is called {member}"
                     )))));
                 };
-                if let Some(turned) = self.why_not_removable(command.id, id, *force) {
-                    return Ok(Some(turned));
+                if let Some(refusal) = self.why_not_removable(command.id, id, *force) {
+                    return Ok(Some(refusal));
                 }
                 (ConfChangeType::RemoveNode, id)
             }

@@ -56,14 +56,14 @@ struct RaftPeer {
 impl RaftPeer {
     async fn keep(self, mut frames: mpsc::Receiver<Frame>) {
         let mut pauses = RetryDelays::new(Duration::from_millis(20), Duration::from_millis(300));
-        let (mut said, mut lost) = (LogLimit::default(), false);
+        let (mut log_limit, mut lost) = (LogLimit::default(), false);
         loop {
             let why = match self.connect().await {
                 Ok(link) => {
                     let linked = Moment::now();
                     let back = format!("the member of the embedded store at {} is there", self.address);
                     if std::mem::take(&mut lost)
-                        && let Some(line) = said.line_to_log(&back, linked)
+                        && let Some(line) = log_limit.line_to_log(&back, linked)
                     {
                         tracing::info!("{line}");
                     }
@@ -73,7 +73,7 @@ impl RaftPeer {
                     // member that closes every connection would cause a fast loop.
                     if Moment::now().since(linked) >= PING_INTERVAL {
                         pauses.reset();
-                        said.forget();
+                        log_limit.forget();
                     }
                     match ended {
                         Ok(()) => return,
@@ -86,7 +86,7 @@ impl RaftPeer {
             let address = &self.address;
             let text =
                 format!("no connection to the member of the embedded store at {address}: {why}; trying on");
-            if let Some(line) = said.line_to_log(&text, Moment::now()) {
+            if let Some(line) = log_limit.line_to_log(&text, Moment::now()) {
                 tracing::warn!("{line}");
             }
             self.transport.set_fault(self.member, Some(why));

@@ -33,7 +33,7 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Accepts and serves all connections.
 pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
     let (room, newcomers) = (Arc::new(Semaphore::new(MOST)), UnauthenticatedConnections::default());
-    let said: Arc<Mutex<LogLimit>> = Arc::default();
+    let log_limit: Arc<Mutex<LogLimit>> = Arc::default();
     let mut tasks = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -43,14 +43,14 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
         let (tcp, from) = match accepted {
             Ok((tcp, from)) => (tcp, from.ip()),
             Err(error) => {
-                warn(&said, &format!("the embedded store cannot take a connection: {error}"));
+                warn(&log_limit, &format!("the embedded store cannot take a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
         let number = newcomers.number();
         let (transport, room, all, said_too) =
-            (Arc::clone(&transport), Arc::clone(&room), newcomers.clone(), Arc::clone(&said));
+            (Arc::clone(&transport), Arc::clone(&room), newcomers.clone(), Arc::clone(&log_limit));
         let task = tasks.spawn(async move {
             let greeted = admit(&transport, tcp, &room).await;
             all.leave(number);
@@ -71,7 +71,7 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
         });
         if let Some(ended) = newcomers.enter(number, from, task) {
             warn(
-                &said,
+                &log_limit,
                 &format!(
                     "too many connections to the embedded store show no password, most from {ended}: its oldest are ended"
                 ),
@@ -81,8 +81,8 @@ pub(crate) async fn serve(transport: Arc<Transport>, listener: TcpListener) {
 }
 
 /// Logs a warning. Repeated warnings are limited, because refused clients try again and again.
-fn warn(said: &Mutex<LogLimit>, why: &str) {
-    let line = said.lock().unwrap_or_else(PoisonError::into_inner).line_to_log(why, Moment::now());
+fn warn(log_limit: &Mutex<LogLimit>, why: &str) {
+    let line = log_limit.lock().unwrap_or_else(PoisonError::into_inner).line_to_log(why, Moment::now());
     if let Some(line) = line {
         tracing::warn!("{line}");
     }
@@ -100,9 +100,9 @@ async fn admit(
         Some(why) => Err(why),
         None => Arc::clone(room).try_acquire_owned().map_err(|_| full()),
     };
-    let word =
+    let message =
         place.as_ref().map_or_else(|why| ControlMessage::Refuse(why.clone()), |_| ControlMessage::Welcome);
-    link.sender.write(&Frame::Word(word)).await?;
+    link.sender.write(&Frame::Word(message)).await?;
     if place.is_ok() && link.them.member != 0 {
         transport.set_name(link.them.member, &link.them.name);
         transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);

@@ -25,7 +25,7 @@ impl RaftNode {
         if self.is_removed() {
             // The other members send it nothing any more, so it cannot know the leader.
             self.transport.ring.set_reachable(Presence::Lost);
-            if self.leadership.logged.is_none_or(|said| now.since(said) >= REMOVED_LOG_INTERVAL) {
+            if self.leadership.logged.is_none_or(|logged| now.since(logged) >= REMOVED_LOG_INTERVAL) {
                 self.leadership.logged = Some(now);
                 tracing::error!("{REMOVED}");
             }
@@ -44,7 +44,7 @@ impl RaftNode {
             return;
         }
         self.transport.ring.set_reachable(Presence::Lost);
-        if self.leadership.logged.is_none_or(|said| now.since(said) >= NO_QUORUM_LOG_INTERVAL)
+        if self.leadership.logged.is_none_or(|logged| now.since(logged) >= NO_QUORUM_LOG_INTERVAL)
             && !self.machine.members.is_empty()
         {
             self.leadership.logged = Some(now);

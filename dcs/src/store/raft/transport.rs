@@ -274,8 +274,8 @@ impl Transport {
         other.queue.try_send(frame).is_ok()
     }
 
-    pub fn say(&self, to: u64, word: ControlMessage) -> bool {
-        self.send(to, Frame::Word(word))
+    pub fn say(&self, to: u64, message: ControlMessage) -> bool {
+        self.send(to, Frame::Word(message))
     }
 
     /// Stores why a member is not connected; `None` if it is connected.
