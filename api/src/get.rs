@@ -32,7 +32,7 @@ impl FromRequestParts<Arc<ApiState>> for StatusAndView {
     type Rejection = Infallible;
 
     async fn from_request_parts(_: &mut Parts, node: &Arc<ApiState>) -> Result<Self, Infallible> {
-        node.renew_claim().await;
+        node.refresh_if_primary().await;
         Ok(Self { status: node.status.borrow().clone(), view: node.view(), now: Moment::now() })
     }
 }
@@ -51,11 +51,11 @@ pub(crate) async fn health(State(node): GetState, uri: Uri, headers: HeaderMap) 
         return status_page::page();
     }
     let check = |status: &NodeStatus| health::check(uri.path(), query(&uri), status, Moment::now());
-    node.wait_for_start(|status| check(status) == health::FINE).await;
-    node.renew_claim().await;
+    node.wait_for_start(|status| check(status) == health::OK).await;
+    node.refresh_if_primary().await;
     let (status, now) = (node.status.borrow().clone(), Moment::now());
     let code = check(&status);
-    let sentence = (code != health::FINE).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
+    let sentence = (code != health::OK).then(|| status_page::wrong_path(uri.path(), &headers)).flatten();
     sentence.unwrap_or_else(|| response::json(code, node.document(status, now)))
 }
 

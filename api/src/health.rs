@@ -20,9 +20,9 @@ pub const PRIMARY_STALE: Duration = Duration::from_secs(5);
 pub(crate) const REFRESH_AFTER: Duration = Duration::from_millis(600);
 
 /// Status code of a successful check.
-pub const FINE: u16 = 200;
+pub const OK: u16 = 200;
 /// Status code of a failed check.
-pub const NOT: u16 = 503;
+pub const UNAVAILABLE: u16 = 503;
 
 /// Returns the status code for `path`. `query` does not include the '?'.
 #[must_use]
@@ -78,10 +78,10 @@ pub fn liveness(status: &NodeStatus, now: Moment) -> u16 {
 #[must_use]
 pub fn readiness(query: &str, status: &NodeStatus, now: Moment) -> u16 {
     if LeaseRole::read(status, now).leader {
-        return FINE;
+        return OK;
     }
     if !is_running(status, now) || !streams(status) {
-        return NOT;
+        return UNAVAILABLE;
     }
     if !store_is_fresh(status, now) && upstream(status).is_none() {
         return code(failsafe_is_active(status, now));
@@ -144,7 +144,7 @@ impl LeaseRole {
 }
 
 fn code(fine: bool) -> u16 {
-    if fine { FINE } else { NOT }
+    if fine { OK } else { UNAVAILABLE }
 }
 
 /// True if PostgreSQL answered a query recently.

@@ -123,15 +123,15 @@ impl ApiState {
     /// Asks the node to check PostgreSQL now, because elections use the positions in `/patroni`. If
     /// the node is busy, returns the last known status after a short time.
     pub(crate) async fn refresh_now(&self) {
-        self.renew(MAX_STATUS_AGE, ELECTION_REFRESH_TIMEOUT).await;
+        self.refresh_within(MAX_STATUS_AGE, ELECTION_REFRESH_TIMEOUT).await;
     }
 
     /// Asks the node to check PostgreSQL if the status is old, and hardly waits.
     pub(crate) async fn refresh(&self) {
-        self.renew(health::REFRESH_AFTER, REFRESH_TIMEOUT).await;
+        self.refresh_within(health::REFRESH_AFTER, REFRESH_TIMEOUT).await;
     }
 
-    async fn renew(&self, age: Duration, time_limit: Duration) {
+    async fn refresh_within(&self, age: Duration, time_limit: Duration) {
         let asked = Moment::now();
         let Some(refresh) = &self.refresh else { return };
         let mut status = self.status.clone();
@@ -144,7 +144,7 @@ impl ApiState {
     }
 
     /// Refreshes the status if the node reports that it accepts writes.
-    pub(crate) async fn renew_claim(&self) {
+    pub(crate) async fn refresh_if_primary(&self) {
         let claims = self.status.borrow().postgres.writable;
         if claims {
             self.refresh().await;

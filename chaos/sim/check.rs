@@ -167,7 +167,7 @@ impl World {
             // Only the operator can restore the records, and every node reports this.
             let waits = |node: &SimNode| {
                 let last = node.daemon.as_ref().and_then(|daemon| daemon.cycle.reason.as_ref());
-                let toxic = Reason::ToxicData(Unfinished::Rewind);
+                let toxic = Reason::UnfinishedDataDir(Unfinished::Rewind);
                 matches!(
                     last,
                     Some(

@@ -69,7 +69,7 @@ impl World {
         let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].config.forgetful);
         let daemon = self.daemon(name);
         let none =
-            FailsafeAnswer { asked: local, open: true, said: FailsafeReply::Nothing, given: None, at: None };
+            FailsafeAnswer { asked: local, open: true, reply: FailsafeReply::Nothing, given: None, at: None };
         let answer = daemon.answers(votes).entry(who.clone()).or_insert(none);
         (answer.asked, answer.open) = (local, true);
         let given = MemberPromise { sent: local, forgetful, ..asked };
@@ -95,13 +95,13 @@ impl World {
             let at = self.nodes[who].member().wal.xlog_location;
             let leave = self.daemon(name).answers(*votes).entry(who.clone());
             let none =
-                FailsafeAnswer { asked: local, open: false, said: said.clone(), given: None, at: None };
+                FailsafeAnswer { asked: local, open: false, reply: said.clone(), given: None, at: None };
             let leave = leave.or_insert(none);
             if said == FailsafeReply::Promised {
                 leave.given = Some(*given);
                 leave.at = at;
             }
-            (leave.said, leave.open) = (said, false);
+            (leave.reply, leave.open) = (said, false);
         }
         !due.is_empty()
     }

@@ -325,7 +325,7 @@ impl World {
                 self.say(name.as_str(), &format!("(request {id} is answered: {how})"));
             }
             let at = self.clock(name);
-            self.daemon(name).ended = Some(JobOutcome { task: job.task, at, failure, kept: None });
+            self.daemon(name).ended = Some(JobOutcome { task: job.task, at, failure, stop_refused: None });
             woken = true;
         }
         if woken || self.daemon(name).cycle.wake <= now {

@@ -139,7 +139,7 @@ impl SimNode {
             .as_ref()
             .filter(|detach_request| detach_request.is_pending(known, now, ttl))
         {
-            let turned = !self.server.writable() && detach_request.turned.is_some();
+            let turned = !self.server.writable() && detach_request.detached_at.is_some();
             return if turned { detach_request.epoch } else { Epoch(0) };
         }
         let Some(key) = view.and_then(|view| view.leader.as_ref()) else { return Epoch(0) };

@@ -322,8 +322,8 @@ impl SimNode {
             syncs_slots: false,
             senders: Vec::new(),
             standby_names: self.server.commits.names.text.clone(),
-            quiet: !self.checkpoints(),
-            closed: self.server.commits.closed,
+            is_checkpointer_idle: !self.checkpoints(),
+            rejects_clients: self.server.commits.closed,
             settings_too_low: self.server.standby.insufficient,
         })
     }
@@ -356,7 +356,7 @@ impl SimNode {
             },
             failsafe: FailsafeState {
                 unconfirmed: daemon.unseen(),
-                leaves: daemon.failsafe.promises.clone(),
+                answers: daemon.failsafe.promises.clone(),
                 votes: daemon.failsafe.votes.clone(),
                 promise: self.saved.promise.clone(),
                 slots: BTreeMap::new(),
@@ -364,7 +364,7 @@ impl SimNode {
             sync: daemon.store.sync,
             lease: daemon.lease.held,
             postgres: Postgres {
-                lingers: self.server.waits_for_standbys(),
+                waits_for_standbys: self.server.waits_for_standbys(),
                 process: self.server.process,
                 upstream: self.server.standby.upstream.clone().filter(|_| !self.server.primary),
                 running: self.running(now),

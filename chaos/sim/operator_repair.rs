@@ -31,7 +31,7 @@ impl World {
         // Nodes report this only if the store really lost data.
         let lost = self.checks.commits.forgot.is_some();
         let asks = |reason: Option<&Reason>| match reason {
-            Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::SeekVotes { .. }) => true,
+            Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::NeedVotes { .. }) => true,
             Some(Reason::NotEligible(why) | Reason::LeaseWithoutRight(why)) => {
                 lost && matches!(
                     why,
@@ -63,7 +63,7 @@ impl World {
         let Some((_, name)) = most.max() else { return };
         let outside = |node: &SimNode| {
             let last = node.daemon.as_ref().and_then(|daemon| daemon.cycle.reason.as_ref());
-            matches!(last, Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::SeekVotes { .. }))
+            matches!(last, Some(Reason::NotEligible(Obstacle::OutsideFailsafe) | Reason::NeedVotes { .. }))
         };
         if self.store.settings.failsafe_mode && self.nodes.values().any(outside) {
             // The obstacle asks for this. `handover` first checks that no leader continues without

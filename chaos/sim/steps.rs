@@ -158,7 +158,7 @@ impl World {
                 let local = self.clock(name);
                 self.node(name).server.standby.upstream.clone_from(upstream);
                 if let Some(called) = &mut self.daemon(name).members.detach_request {
-                    called.turned = upstream.is_none().then_some(local);
+                    called.detached_at = upstream.is_none().then_some(local);
                 }
                 self.soon(name);
             }
@@ -394,9 +394,9 @@ impl World {
             if let Some(daemon) = node.daemon.as_mut().filter(|_| passes && node.stopped.daemon.is_none()) {
                 let before =
                     daemon.members.detach_request.as_ref().filter(|before| before.epoch == held.epoch);
-                let turned = before.and_then(|before| before.turned);
+                let turned = before.and_then(|before| before.detached_at);
                 daemon.members.detach_request =
-                    Some(DetachRequest { leader: name.clone(), epoch: held.epoch, at, turned });
+                    Some(DetachRequest { leader: name.clone(), epoch: held.epoch, at, detached_at: turned });
                 daemon.cycle.wake = now;
             }
         }

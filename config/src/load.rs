@@ -6,11 +6,11 @@ use std::sync::Arc;
 use crate::check::{self, DocumentKind};
 use crate::check_postgresql;
 use crate::environment::{self, Environment};
-use crate::exposed;
 use crate::legacy;
 use crate::missing_files;
 use crate::node::MachineInfo;
 use crate::password_file;
+use crate::passwordless_access;
 use crate::problem::{Problem, Problems, Severity, ValueOrigin};
 use crate::read;
 use crate::tree::YamlNode;
@@ -67,13 +67,13 @@ pub fn unprotected_settings(
     environment: impl Iterator<Item = (String, String)>,
 ) -> Problems {
     let tree = read_all(argument, environment).tree;
-    sorted([exposed::problems(&tree), readable_files(argument)].concat())
+    sorted([passwordless_access::problems(&tree), readable_files(argument)].concat())
 }
 
 /// The configuration files that other users can read.
 #[must_use]
 pub fn readable_files(argument: Option<&Path>) -> Vec<Problem> {
-    exposed::files(argument.and_then(|argument| files(argument).ok()).unwrap_or_default())
+    passwordless_access::files(argument.and_then(|argument| files(argument).ok()).unwrap_or_default())
 }
 
 /// The result of reading, as far as it is valid.

@@ -14,12 +14,12 @@ use crate::request::RequestedAction;
 use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
-use crate::{election, failsafe, leader, offline, replica, store_rollback, update_memory};
+use crate::{election, failsafe, leader, replica, store_rollback, update_memory, without_store};
 
 /// Decides what this node does next.
 #[must_use]
 pub fn decide(observation: &Observation, memory: Memory) -> Decision {
-    let observation = &*silent_leader::without_answer(observation);
+    let observation = &*silent_leader::with_silent_leader_unreachable(observation);
     let memory = update_memory::update(memory, observation);
     // The memory shows if the store was restored from an old backup. Add this to the observation.
     let restored = memory.store.known.rollback_state(&memory.store.possible_leaders);
@@ -55,7 +55,7 @@ const SPECIAL_CASES: [SpecialCase; 8] = [
     // The lease ended during a promotion.
     promote::stop_failed_promotion,
     // Processes of a crashed server are left.
-    remaining_processes,
+    leftover_processes,
     // An operator asked for something.
     operator_request,
     // The data directory was not read yet, or was deleted while the server ran.
@@ -70,7 +70,7 @@ fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
         return decision;
     }
     match observation.leader_key_state() {
-        LeaderKeyState::Unknown => offline::decide(observation, memory),
+        LeaderKeyState::Unknown => without_store::decide(observation, memory),
         LeaderKeyState::Paused => paused::decide(observation, memory),
         LeaderKeyState::HeldHere => leader::decide(observation, memory),
         LeaderKeyState::StaleOwnKey => stale_key::adopt(observation, memory),
@@ -94,7 +94,7 @@ fn choose_rule(observation: &Observation, memory: Memory) -> Decision {
     }
 }
 
-fn remaining_processes(observation: &Observation, memory: &Memory) -> Option<Decision> {
+fn leftover_processes(observation: &Observation, memory: &Memory) -> Option<Decision> {
     if observation.postgres.process != ProcessState::Leftovers || observation.settings.pause {
         return None;
     }
@@ -102,9 +102,14 @@ fn remaining_processes(observation: &Observation, memory: &Memory) -> Option<Dec
         memory.failure_in_backoff(observation.now, |task| matches!(task, Task::KillRemnants))
     {
         let again = failure.again;
-        return Some(Decision::wait(observation, memory.clone(), Reason::Remnants).wake_by(again));
+        return Some(Decision::wait(observation, memory.clone(), Reason::LeftoverProcesses).wake_by(again));
     }
-    Some(Decision::act(observation, memory.clone(), Reason::Remnants, [Step::Begin(Task::KillRemnants)]))
+    Some(Decision::act(
+        observation,
+        memory.clone(),
+        Reason::LeftoverProcesses,
+        [Step::Begin(Task::KillRemnants)],
+    ))
 }
 
 /// Requests wait while a server takes writes without the lease, because it must stop first.
@@ -119,10 +124,10 @@ fn operator_request(observation: &Observation, memory: &Memory) -> Option<Decisi
 fn data_dir_unknown(observation: &Observation, memory: &Memory) -> Option<Decision> {
     let unknown = observation.storage.data == DataDirState::NotRead
         && observation.postgres.process == ProcessState::Gone;
-    unknown.then(|| Decision::wait(observation, memory.clone(), Reason::LookFirst))
+    unknown.then(|| Decision::wait(observation, memory.clone(), Reason::DataDirNotRead))
 }
 
 fn data_dir_deleted(observation: &Observation, memory: &Memory) -> Option<Decision> {
     let what = data_dir_missing::waits_for_operator(observation, memory)?;
-    Some(Decision::wait(observation, memory.clone(), Reason::Vanished(what.clone())))
+    Some(Decision::wait(observation, memory.clone(), Reason::DataDeleted(what.clone())))
 }

@@ -12,7 +12,7 @@ use config::NodeName;
 use dcs::{ClusterView, Epoch, Moment};
 
 use crate::decision::Decision;
-use crate::election::checks;
+use crate::election::other_primary;
 use crate::memory::Memory;
 use crate::observation::{
     FailsafeAnswer, FailsafeReply, FailsafeVoters, MemberPromise, Observation, OwnPromise,
@@ -55,14 +55,14 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         .chain(records.iter().flat_map(|record| &record.names))
         .filter(|name| **name != seen.me.name)
         .collect();
-    let leaves = &seen.failsafe.leaves;
+    let leaves = &seen.failsafe.answers;
 
     // A Patroni member that agreed and now refuses has forgotten its answer, and may lead itself.
     // Then stop at once.
     let forgot = |name: &&NodeName| {
         leaves.get(*name).is_some_and(|promise_answer| {
             let given = promise_answer.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
-            given && matches!(promise_answer.said, FailsafeReply::Refused(_))
+            given && matches!(promise_answer.reply, FailsafeReply::Refused(_))
         })
     };
     let counts =
@@ -125,7 +125,7 @@ fn sufficient_promises(
     let mut counted = Vec::new();
     for record in records {
         let others = record.names.iter().filter(|name| **name != seen.me.name);
-        let given = others.filter_map(|name| seen.failsafe.leaves.get(name)?.given);
+        let given = others.filter_map(|name| seen.failsafe.answers.get(name)?.given);
         // Patroni forgets its answer in a restart, so a majority must not rely on it.
         let lasts = |given: &MemberPromise| given.epoch == epoch && !(record.majority && given.forgetful);
         let mut given: Vec<MemberPromise> = given.filter(lasts).collect();
@@ -160,7 +160,7 @@ fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause
 fn missing_promise(name: &NodeName, promise_answer: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
     let given = promise_answer
         .is_some_and(|promise_answer| promise_answer.given.is_some_and(|given| given.epoch == epoch));
-    match promise_answer.map(|promise_answer| &promise_answer.said) {
+    match promise_answer.map(|promise_answer| &promise_answer.reply) {
         Some(FailsafeReply::Refused(why)) => Some(alloc::format!("{name} does not ({why})")),
         Some(FailsafeReply::Promised) if given => None,
         _ => Some(alloc::format!("{name} has not answered")),
@@ -214,7 +214,7 @@ pub fn ask_for_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let names: BTreeSet<NodeName> = due.copied().cloned().collect();
     let open: Vec<String> =
         open.iter().filter_map(|name| missing_promise(name, votes.get(*name), epoch)).collect();
-    let because = Reason::SeekVotes { needed: voters.votes_needed(), open: open.join("; ") };
+    let because = Reason::NeedVotes { needed: voters.votes_needed(), open: open.join("; ") };
     let ask = (!names.is_empty()).then_some(Step::RequestVotes { names, epoch });
     let mut memory = memory.clone();
     memory.election.why_not_taken = Some(because.clone());
@@ -232,7 +232,7 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
     let vote = seen.failsafe.votes.get(name).and_then(|vote| vote.given);
     let vote =
         vote.is_some_and(|vote| vote.epoch >= epoch && seen.now.since(vote.sent) < seen.settings.ttl / 2);
-    let promise = seen.failsafe.leaves.get(name).and_then(|promise_answer| promise_answer.given);
+    let promise = seen.failsafe.answers.get(name).and_then(|promise_answer| promise_answer.given);
     vote || promise.is_some_and(|given| {
         given.epoch == epoch && !given.forgetful && seen.now.since(given.sent) < given.span / 2
     })
@@ -241,7 +241,8 @@ fn votes_for(seen: &Observation, name: &NodeName, epoch: Epoch) -> bool {
 /// True if failsafe mode was turned off and an operator named this node. The operator knows that the
 /// last leader is stopped.
 fn is_named_candidate(seen: &Observation, memory: &Memory, view: &ClusterView) -> bool {
-    let named = checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
+    let named =
+        other_primary::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
     let free =
         memory.election.lease_free_since.is_some_and(|since| seen.now.since(since) >= seen.settings.ttl);
     !seen.settings.failsafe_mode && free && named == Some(seen.me.name.as_str())

@@ -115,7 +115,8 @@ mod tests {
         };
         let (mut last, mut pauses) = (None, alloc::vec![]);
         for task in [&rewind, &clone, &rewind, &clone, &rewind] {
-            let ended = JobOutcome { task: task.clone(), at: Moment::default(), failure: None, kept: None };
+            let ended =
+                JobOutcome { task: task.clone(), at: Moment::default(), failure: None, stop_refused: None };
             let next = Failure::new(&ended, "refused", last.as_ref());
             pauses.push(next.again.since(Moment::default()).as_secs());
             last = Some(next);
@@ -123,7 +124,8 @@ mod tests {
         assert_eq!(pauses, [2, 4, 8, 10, 10]);
         let last = last.expect("it failed");
         assert_eq!((last.times, last.rewinds, last.is_of_joining(&leader)), (5, 3, true));
-        let stop = JobOutcome { task: Task::KillRemnants, at: Moment::default(), failure: None, kept: None };
+        let stop =
+            JobOutcome { task: Task::KillRemnants, at: Moment::default(), failure: None, stop_refused: None };
         assert_eq!(Failure::new(&stop, "", Some(&last)).times, 1, "another kind is another row");
     }
 }

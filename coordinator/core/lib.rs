@@ -18,7 +18,6 @@ mod leader;
 mod memory;
 mod observation;
 mod obstacle;
-mod offline;
 mod operator;
 mod peers;
 mod postgres;
@@ -37,6 +36,7 @@ pub mod tags;
 mod task;
 mod timeline;
 mod update_memory;
+mod without_store;
 
 pub use decide::decide;
 pub use decision::Decision;

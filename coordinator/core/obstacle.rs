@@ -13,7 +13,7 @@ pub enum Obstacle {
     /// Its tags forbid it (`nofailover`, or `failover_priority: 0`).
     Nofailover,
     /// A safety setting of the cluster does not work on this node yet.
-    Withheld(String),
+    UnsafeToLead(String),
     /// It does not answer.
     Unreachable,
     /// The record `failsafe` does not name it.
@@ -97,7 +97,7 @@ pub enum Obstacle {
     /// It has no usable data.
     NoData,
     /// Its disk is full.
-    NoRoom,
+    DiskFull,
     /// Its watchdog or its lease firewall is required and does not work.
     Watchdog,
     /// Its last promotion failed lately.
@@ -108,7 +108,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nofailover => f.write_str("I am not allowed to promote (nofailover)"),
-            Self::Withheld(why) => write!(f, "this node only follows: {why}"),
+            Self::UnsafeToLead(why) => write!(f, "this node only follows: {why}"),
             Self::Unreachable => f.write_str("it does not answer"),
             Self::NotAsked => f.write_str("it was not asked yet"),
             Self::OutsideFailsafe => f.write_str(
@@ -163,7 +163,7 @@ impl fmt::Display for Obstacle {
             ),
             Self::CatchingUp(to) => write!(f, "it was repaired and has not passed its old position {to} yet"),
             Self::NoData => f.write_str("it has no usable data directory"),
-            Self::NoRoom => f.write_str("no room is left where its Postgres writes"),
+            Self::DiskFull => f.write_str("no room is left where its Postgres writes"),
             Self::Watchdog => f.write_str("its watchdog or lease firewall is required and does not work"),
             Self::PromotionFailed(why) => write!(f, "its last promotion failed: {why}"),
         }

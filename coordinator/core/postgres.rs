@@ -28,7 +28,7 @@ pub struct Postgres {
     /// The server has written its shutdown checkpoint, but still waits for a standby that does not
     /// answer.
     #[serde(default)]
-    pub lingers: bool,
+    pub waits_for_standbys: bool,
     /// When the postmaster last ended without a request of this daemon.
     pub crashed: Option<Moment>,
     /// When the last postmaster ended, for any reason. Cleared when a server answers again.
@@ -77,12 +77,12 @@ pub struct RunningPostgres {
     pub standby_names: String,
     /// It was started in a mode that rejects clients.
     #[serde(default)]
-    pub closed: bool,
+    pub rejects_clients: bool,
     /// Replay is paused, because the primary has larger settings than this standby.
     #[serde(default)]
     pub settings_too_low: bool,
     /// The checkpointer was idle, so it has read the latest settings.
-    pub quiet: bool,
+    pub is_checkpointer_idle: bool,
 }
 
 /// A walsender process.

@@ -50,9 +50,9 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         syncs_slots: true,
         senders: Vec::new(),
         standby_names: String::new(),
-        closed: false,
+        rejects_clients: false,
         settings_too_low: false,
-        quiet: true,
+        is_checkpointer_idle: true,
     };
     Observation {
         now: NOW,
@@ -84,7 +84,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             silent_since: None,
             locked_out: None,
             frozen: false,
-            lingers: false,
+            waits_for_standbys: false,
             crashed: None,
             down: None,
             catch_up_to: None,

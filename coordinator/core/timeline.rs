@@ -76,6 +76,7 @@ fn first_timeline(seen: &Observation, memory: &Memory) -> Timeline {
 /// gap depends on the node name, so that two nodes choose different numbers.
 fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
     let sum: u32 = seen.me.name.as_str().bytes().map(u32::from).sum();
+    // The gap is 8 to 36. The factor spreads similar names, such as `n1` and `n2`.
     let gap = if seen.store.restored.is_some() { 8 + sum.wrapping_mul(7) % 29 } else { 0 };
     Timeline(used.0.saturating_add(gap))
 }

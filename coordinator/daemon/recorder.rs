@@ -33,7 +33,7 @@ const WAY_OUT: &str = "make room there, or name another directory in matriarch.r
 #[derive(Debug, Default)]
 pub struct Recorder {
     recollection: RecentDecisions,
-    way: Option<RecorderChannel>,
+    channel: Option<RecorderChannel>,
     last: Option<Decision>,
     quiet: u64,
 }
@@ -75,14 +75,14 @@ impl Recorder {
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let files = RecorderFiles::new(dir, size, header);
-        let desk = RecorderThread { ring: files, lost: Arc::clone(&lost), complained: false, retries };
+        let desk = RecorderThread { files: files, lost: Arc::clone(&lost), complained: false, retries };
         let before = recollection.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             desk.run(&decisions, &before);
             drop(end);
         })?;
         let channel = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
-        Ok(Self { recollection, way: channel, ..Self::default() })
+        Ok(Self { recollection, channel: channel, ..Self::default() })
     }
 
     /// Records a decision if it differs from the previous one.
@@ -100,7 +100,7 @@ impl Recorder {
         };
         self.recollection.add(entry.clone());
         self.last = Some(decision.clone());
-        let Some(channel) = &self.way else { return };
+        let Some(channel) = &self.channel else { return };
         let recorded = RecordedDecision { observation, memory, decision: decision.clone() };
         if channel.queue.as_ref().is_none_or(|queue| queue.try_send((entry, recorded)).is_err()) {
             channel.lost.fetch_add(1, Ordering::Relaxed);
@@ -136,7 +136,7 @@ fn is_worth_recording(last: Option<&Decision>, observation: &Observation, decisi
 
 /// The writing thread.
 struct RecorderThread {
-    ring: RecorderFiles,
+    files: RecorderFiles,
     lost: Arc<AtomicU64>,
     complained: bool,
     retries: Retries,
@@ -149,7 +149,7 @@ impl RecorderThread {
         recollection: &RecentDecisions,
     ) {
         // Errors in the old files are reported by the next write.
-        let earlier = recording::read(self.ring.dir()).unwrap_or_default();
+        let earlier = recording::read(self.files.dir()).unwrap_or_default();
         recollection.prepend(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
         for (entry, recorded) in decisions {
             self.keep(entry, &recorded);
@@ -160,7 +160,7 @@ impl RecorderThread {
         entry.lost = self.lost.swap(0, Ordering::Relaxed);
         let line = serde_json::to_vec(&RecordedLine { entry: &entry, decision: recorded })
             .map_err(std::io::Error::from);
-        match line.and_then(|line| self.ring.append(line)) {
+        match line.and_then(|line| self.files.append(line)) {
             Ok(()) => {
                 self.retries.succeeded(RECORD);
                 if std::mem::take(&mut self.complained) {
@@ -169,7 +169,7 @@ impl RecorderThread {
             }
             Err(error) => {
                 self.lost.fetch_add(entry.lost + 1, Ordering::Relaxed);
-                let why = format!("{} cannot be written: {error}", self.ring.dir().display());
+                let why = format!("{} cannot be written: {error}", self.files.dir().display());
                 self.retries.failed(RECORD, &why, WAY_OUT);
                 if !std::mem::replace(&mut self.complained, true) {
                     tracing::warn!(
@@ -423,7 +423,7 @@ mod tests {
             lease: None,
             takeover: None,
             postgres: Postgres {
-                lingers: false,
+                waits_for_standbys: false,
                 process: ProcessState::Gone,
                 running: None,
                 upstream: None,
@@ -563,7 +563,7 @@ mod tests {
         let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         assert_eq!(ring.append(line(1)).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         let (lost, retries) = (Arc::new(AtomicU64::new(2)), Retries::default());
-        let mut desk = RecorderThread { ring, lost, complained: false, retries };
+        let mut desk = RecorderThread { files: ring, lost, complained: false, retries };
         let seen = seen(ClusterView::default());
         let decision = coordinator::decide(&seen, Memory::default());
         let recorded = RecordedDecision { observation: seen, memory: Memory::default(), decision };
@@ -587,7 +587,7 @@ mod tests {
         let (_end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let way = RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost: Arc::clone(&lost) };
-        let mut recorder = Recorder { way: Some(way), ..Recorder::default() };
+        let mut recorder = Recorder { channel: Some(way), ..Recorder::default() };
         let begun = Moment::now();
         let away = |reachable| {
             let mut seen = seen(with_document());

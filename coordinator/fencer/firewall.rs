@@ -47,7 +47,7 @@ enum FirewallMessage {
 
 /// Sends messages to the thread without waiting.
 pub struct Firewall {
-    tell: Sender<FirewallMessage>,
+    sender: Sender<FirewallMessage>,
     state: Arc<AtomicU64>,
     /// Readable after a change of the state.
     changed: Arc<OwnedFd>,
@@ -78,7 +78,16 @@ impl Firewall {
         };
         thread::Builder::new().name("firewall".to_owned()).stack_size(STACK).spawn(work)?;
         let again = Moment::default();
-        Ok(Self { tell: sender, state, changed, filter: None, installed: false, served: None, again, ended })
+        Ok(Self {
+            sender: sender,
+            state,
+            changed,
+            filter: None,
+            installed: false,
+            served: None,
+            again,
+            ended,
+        })
     }
 
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.
@@ -142,13 +151,13 @@ impl Firewall {
 
     /// Waits until the thread has processed all messages.
     pub fn finish(self) {
-        drop(self.tell);
+        drop(self.sender);
         let _ = self.ended.recv_timeout(EXIT_TIMEOUT);
     }
 
     fn send(&self, message: FirewallMessage) {
         // This cannot fail, because the thread runs as long as the sender exists.
-        let _ = self.tell.send(message);
+        let _ = self.sender.send(message);
     }
 }
 

@@ -13,7 +13,7 @@ mod remote;
 mod rest_port;
 mod sched;
 mod watchdog;
-mod wdioc;
+mod watchdog_ioctl;
 
 use std::os::fd::AsFd;
 use std::process::ExitCode;

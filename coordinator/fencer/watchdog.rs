@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dcs::Moment;
 
-use crate::wdioc;
+use crate::watchdog_ioctl;
 use fencing::deadline::{Deadline, Now};
 use fencing::protocol::{WatchdogSettings, WatchdogState};
 
@@ -167,7 +167,7 @@ impl OpenWatchdog {
                 .write_all(format!("Ctimeout={}\n", wish.timeout).as_bytes())
                 .map(|()| wish.timeout.into())
         } else {
-            wdioc::set_timeout(self.device.as_fd(), wish.timeout)
+            watchdog_ioctl::set_timeout(self.device.as_fd(), wish.timeout)
         };
         self.settings = wish;
         let seconds = timeout.map_err(|error| failed(&error))?;

@@ -45,7 +45,7 @@ impl Moment {
     /// clock, so that all threads of an idle daemon wake together. This saves a fifth of the
     /// wake-ups' cost.
     #[must_use]
-    pub fn in_step(self, span: Duration) -> Self {
+    pub fn add_aligned(self, span: Duration) -> Self {
         let end = self + span;
         let whole = span.subsec_nanos() == 0 && !span.is_zero();
         if whole { Self(end.0 - end.0 % 1_000_000_000) } else { end }
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn whole_seconds_end_with_a_second_and_never_at_once() {
-        let after = |nanos, millis| Moment(nanos).in_step(Duration::from_millis(millis)).0;
+        let after = |nanos, millis| Moment(nanos).add_aligned(Duration::from_millis(millis)).0;
         assert_eq!([after(7_000_000_300, 1000), after(7_900_000_000, 2000)], [8_000_000_000, 9_000_000_000]);
         assert_eq!([after(7_000_000_000, 1000), after(7_999_999_999, 1000)], [8_000_000_000, 8_000_000_000]);
         assert_eq!([after(7_000_000_300, 400), after(7_000_000_300, 0)], [7_400_000_300, 7_000_000_300]);

@@ -32,9 +32,9 @@ impl World {
             InjectedBug::MajorityOfAnswers if !seen.store.reachable => {
                 let answered: Vec<NodeName> = seen
                     .failsafe
-                    .leaves
+                    .answers
                     .iter()
-                    .filter(|(_, leave)| leave.said == FailsafeReply::Promised)
+                    .filter(|(_, leave)| leave.reply == FailsafeReply::Promised)
                     .map(|(name, _)| name.clone())
                     .collect();
                 if let Some(view) = &mut seen.store.view {
@@ -159,7 +159,7 @@ impl World {
             InjectedBug::NamesNeverSet => {
                 decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)))
             }
-            InjectedBug::WritesOnAlone if decision.because == Reason::WriteOn => {
+            InjectedBug::WritesOnAlone if decision.because == Reason::ContinueAsPrimary => {
                 decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));
             }
             InjectedBug::RecordAfterNames => {

@@ -28,7 +28,7 @@ pub fn decide(
     }
     let write = || {
         let steps = [Step::WriteInitialize(control.system_id), Step::RestoreConfig];
-        Some(Decision::act(seen, memory.clone(), Reason::FoundCluster, steps))
+        Some(Decision::act(seen, memory.clone(), Reason::CreatedCluster, steps))
     };
     match view.initialize {
         Initialize::Done(_) => None,

@@ -35,7 +35,7 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
     }
     match view.initialize {
         Initialize::Done(_) if seen.me.restores => create_replica_from_backup(seen, memory, view),
-        Initialize::Done(_) | Initialize::Invalid => Decision::wait(seen, memory, Reason::NothingToOffer),
+        Initialize::Done(_) | Initialize::Invalid => Decision::wait(seen, memory, Reason::NoLeaderAndNoData),
         // This node may have created the key before a restart. Then only this node can delete it.
         Initialize::Running => match memory.bootstrap.claim_deleted_at.map(|at| at + RETURN_AGAIN) {
             Some(again) if seen.now < again => {
@@ -75,7 +75,7 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
 pub fn take_first_lease(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
     if view.revision <= memory.bootstrap.claim_revision {
         // This view is too old to show members that registered at the same time.
-        return Decision::wait(seen, memory, Reason::FoundCluster);
+        return Decision::wait(seen, memory, Reason::CreatedCluster);
     }
     let open = without_recent_answer(seen, view, memory.election.lease_free_since.unwrap_or(seen.now));
     if !open.is_empty() {
@@ -86,7 +86,7 @@ pub fn take_first_lease(seen: &Observation, mut memory: Memory, view: &ClusterVi
         return clean_up(seen, memory);
     }
     let steps = [Step::RestoreConfig, timeline::acquire_step(seen, &memory)];
-    Decision::act(seen, memory, Reason::FoundCluster, steps)
+    Decision::act(seen, memory, Reason::CreatedCluster, steps)
 }
 
 /// Returns a member that already has data. The store may have lost the records of its cluster, so
@@ -113,7 +113,7 @@ fn member_with_data(seen: &Observation, memory: &Memory, view: &ClusterView) -> 
 /// election later compares its WAL position like that of any replica.
 fn create_replica_from_backup(seen: &Observation, memory: Memory, view: &ClusterView) -> Decision {
     if is_known_source(seen, view) {
-        return Decision::wait(seen, memory, Reason::NothingToOffer);
+        return Decision::wait(seen, memory, Reason::NoLeaderAndNoData);
     }
     if let Some(failure) = memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restore)) {
         let (again, because) = (failure.again, Reason::RestoreFailed(failure.what.clone()));
@@ -131,7 +131,7 @@ pub fn clean_up(seen: &Observation, memory: Memory) -> Decision {
             .bootstrap
             .member_with_data
             .clone()
-            .map_or(Reason::ToxicData(Unfinished::Bootstrap), Reason::DataElsewhere),
+            .map_or(Reason::UnfinishedDataDir(Unfinished::Bootstrap), Reason::DataElsewhere),
     };
     if seen.postgres.process != ProcessState::Gone {
         return step_down::stop(seen, memory, because, StopMode::Immediate);

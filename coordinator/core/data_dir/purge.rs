@@ -43,7 +43,7 @@ pub struct PurgeEvidence {
     /// True if the cluster is paused. Then no entry is deleted because of its age.
     pub paused: bool,
     /// The approval, or the age that replaces it.
-    pub leave: PurgeAuthorization,
+    pub authorization: PurgeAuthorization,
 }
 
 /// An entry of the quarantine.
@@ -115,7 +115,7 @@ impl From<RemovalRefusal> for PurgeObstacle {
 pub fn check_purge(purge: &PurgeEvidence) -> Result<(), PurgeObstacle> {
     let fork = check_evidence(purge)?;
     holds_cluster_lock(purge.cluster_lock.as_ref(), purge.now)?;
-    match (fork, purge.leave) {
+    match (fork, purge.authorization) {
         (_, PurgeAuthorization::TwoPeople) | (None, PurgeAuthorization::OnePerson) => Ok(()),
         (None, PurgeAuthorization::Age { .. }) if purge.paused => Err(RemovalRefusal::Paused.into()),
         (None, PurgeAuthorization::Age { kept, retention }) => match kept {

@@ -27,7 +27,7 @@ pub fn own_obstacle(seen: &Observation, view: &ClusterView, ignore_lag: bool) ->
         return Some(Obstacle::Nofailover);
     }
     if let Some(why) = seen.me.leader_obstacles.first() {
-        return Some(Obstacle::Withheld(why.clone()));
+        return Some(Obstacle::UnsafeToLead(why.clone()));
     }
     let excluded = || sync_obstacle(seen, view, &seen.me.name, ignore_lag);
     if let Some(obstacle) = failsafe::obstacle(seen, view, &seen.me.name).or_else(excluded) {
@@ -134,7 +134,7 @@ fn obstacle_in_answer(
         return Some(Obstacle::Watchdog);
     }
     if let Some(why) = &answer.limits.withheld {
-        return Some(Obstacle::Withheld(why.clone()));
+        return Some(Obstacle::UnsafeToLead(why.clone()));
     }
     if answer.state != "running" {
         return Some(Obstacle::NotRunning(answer.state.clone()));
@@ -162,13 +162,13 @@ fn obstacle_in_record(seen: &Observation, view: &ClusterView, name: &NodeName) -
 
 /// Bytes of WAL that a standby replays in about one second. Smaller differences between members do
 /// not count.
-const SECOND: u64 = 64 << 20;
+const REPLAY_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Returns roughly how many seconds a standby needs to replay the received WAL before it can take
 /// writes.
 #[must_use]
 pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
-    replayed.map_or(0, |replayed| position.ahead_of(replayed) / SECOND)
+    replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
 /// Returns the current obstacle of every member. The leader has none.
@@ -201,7 +201,7 @@ pub fn obstacles(seen: &Observation) -> BTreeMap<NodeName, Option<Obstacle>> {
 /// Returns why an eligible member should not take over from a healthy leader: wrong timeline or
 /// full disk.
 pub fn switchover_obstacle(seen: &Observation, name: &NodeName) -> Option<Obstacle> {
-    timeline_obstacle(seen, name).or_else(|| has_full_disk(seen, name).then_some(Obstacle::NoRoom))
+    timeline_obstacle(seen, name).or_else(|| has_full_disk(seen, name).then_some(Obstacle::DiskFull))
 }
 
 /// Returns an obstacle if the member is on another timeline than this leader.
@@ -351,11 +351,11 @@ mod tests {
         assert_eq!(of(&seen, "n2"), Some(Obstacle::NoData));
         assert_eq!(of(&seen, "n3"), Some(Obstacle::Nofailover));
         assert_eq!(of(&seen, "n4"), Some(Obstacle::NotRunning("stopped".to_string())));
-        assert_eq!(of(&seen, "n5"), Some(Obstacle::Withheld(missing.clone())));
+        assert_eq!(of(&seen, "n5"), Some(Obstacle::UnsafeToLead(missing.clone())));
         assert_eq!(of(&seen, "n6"), Some(Obstacle::LowSettings));
         assert_eq!(of(&seen, "n7"), Some(Obstacle::Watchdog));
         seen.me.leader_obstacles = vec![missing.clone()];
-        assert_eq!(of(&seen, "n2"), Some(Obstacle::Withheld(missing)));
+        assert_eq!(of(&seen, "n2"), Some(Obstacle::UnsafeToLead(missing)));
         seen.me.tags.nofailover = true;
         assert_eq!(of(&seen, "n2"), Some(Obstacle::Nofailover));
     }

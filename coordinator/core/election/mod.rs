@@ -1,7 +1,7 @@
 //! Leader election: decides if this node may take the free leader lease.
 
 pub(crate) mod candidates;
-pub(crate) mod checks;
+pub(crate) mod other_primary;
 pub(crate) mod remote_fencing;
 pub(crate) mod restored_backup;
 pub(crate) mod silent_leader;
@@ -14,7 +14,7 @@ use dcs::{ClusterView, Failover, Moment};
 use crate::bootstrap::initialize;
 use crate::decision::Decision;
 use crate::election::candidates::{obstacle_of_peer, own_obstacle, replay_time};
-use crate::election::checks::{
+use crate::election::other_primary::{
     immediate_request, later_leader_in_store, later_timeline_of_member, members_to_ask, primary_alive,
     primary_silent, runs_on_after_pause, wait_after_registration,
 };
@@ -37,9 +37,9 @@ pub fn decide(seen: &Observation, memory: Memory) -> Decision {
         DataDirState::Empty => return bootstrap::without_leader(seen, memory, &view),
         DataDirState::Unfinished(Unfinished::Bootstrap) => return bootstrap::clean_up(seen, memory),
         DataDirState::Unfinished(Unfinished::Rewind) => {
-            return Decision::wait(seen, memory, Reason::ToxicData(Unfinished::Rewind));
+            return Decision::wait(seen, memory, Reason::UnfinishedDataDir(Unfinished::Rewind));
         }
-        DataDirState::NotRead => return Decision::wait(seen, memory, Reason::LookFirst),
+        DataDirState::NotRead => return Decision::wait(seen, memory, Reason::DataDirNotRead),
         DataDirState::Unreadable(why) | DataDirState::Damaged(why) => {
             return Decision::wait(seen, memory, Reason::UnreadableData(why.clone()));
         }

@@ -8,7 +8,7 @@ use core::time::Duration;
 use dcs::{ClusterView, Epoch, Lsn};
 
 use crate::decision::Decision;
-use crate::election::{candidates, checks};
+use crate::election::{candidates, other_primary};
 use crate::memory::Memory;
 use crate::observation::{Observation, PeerReply};
 use crate::obstacle::Obstacle;
@@ -38,7 +38,7 @@ pub fn without_leader(
         return Decision::wait(seen, memory, because).wake_by(again);
     }
     let excluded = if seen.me.tags.may_lead() { None } else { Some(Obstacle::Nofailover) };
-    let withheld = || seen.me.leader_obstacles.first().cloned().map(Obstacle::Withheld);
+    let withheld = || seen.me.leader_obstacles.first().cloned().map(Obstacle::UnsafeToLead);
     let obstacle = excluded
         .or_else(withheld)
         .or_else(|| store_rollback::obstacle(seen, view, None))
@@ -47,19 +47,20 @@ pub fn without_leader(
     if let Some(obstacle) = obstacle {
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
     }
-    if let Some(until) = checks::wait_after_registration(seen, &memory) {
+    if let Some(until) = other_primary::wait_after_registration(seen, &memory) {
         return Decision::wait(seen, memory, Reason::WaitForMembers).wake_by(until);
     }
-    let open = checks::members_to_ask(seen, &memory, view);
+    let open = other_primary::members_to_ask(seen, &memory, view);
     if !open.is_empty() {
         // While the members are asked again, show the result of their last answers as the reason.
         let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
         return Decision::act(seen, memory, because, ask(seen, open));
     }
     // If an operator names this node, the cluster continues from the backup.
-    let named = checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
+    let named =
+        other_primary::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref());
     let obstacle = match named == Some(seen.me.name.as_str()) {
-        true => checks::primary_alive(seen).map(|obstacle| alloc::format!("{obstacle}")),
+        true => other_primary::primary_alive(seen).map(|obstacle| alloc::format!("{obstacle}")),
         false => newer_data_elsewhere(seen, view, control),
     };
     match obstacle {

@@ -13,7 +13,7 @@ use dcs::{ClusterView, Epoch, Moment, SyncState, Versioned};
 use crate::decision::Decision;
 use crate::election::better_candidate;
 use crate::election::candidates::own_obstacle;
-use crate::election::checks::wait_after_registration;
+use crate::election::other_primary::wait_after_registration;
 use crate::memory::Memory;
 use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
 use crate::peers::{MAX_ANSWER_AGE, ask, ask_again, without_recent_answer};
@@ -28,7 +28,7 @@ const MEMBERS: usize = 3;
 
 /// Returns the observation in which a leader counts as asked, without an answer, if its host is
 /// silent or its daemon does not act. No decision then waits for it.
-pub fn without_answer(seen: &Observation) -> Cow<'_, Observation> {
+pub fn with_silent_leader_unreachable(seen: &Observation) -> Cow<'_, Observation> {
     let timeout = seen.settings.failover.failure_timeout;
     let host = &seen.leader_host;
     let silent = host.silence.as_ref().filter(|silence| silence.has_lasted(seen.now, timeout));
@@ -145,7 +145,7 @@ const SYNC_RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Stops a leader whose commits do not wait for the standbys of the sync record, if it cannot change
 /// that record. These standbys could replace it while it still confirms commits. Members that let it
 /// go on in failsafe mode do not replace it.
-pub fn stop_if_uncovered(seen: &Observation, memory: &Memory) -> Option<Decision> {
+pub fn stop_if_commits_do_not_wait(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let is_late =
         seen.now.since(memory.sync.uncovered_since?) >= SYNC_RECORD_TIMEOUT || !seen.store.is_available();
     let may_be_replaced = seen.store.restored.is_none() && !failsafe::may_continue(seen);

@@ -136,7 +136,7 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     // A promotion needs a login, so only a primary can continue without one.
     let primary = matches!(&seen.storage.data, DataDirState::Present(control) if !control.standby_signal);
     if let Some(why) = seen.postgres.locked_out.clone().filter(|_| primary) {
-        return Decision::wait(seen, memory, Reason::LockedOut(why));
+        return Decision::wait(seen, memory, Reason::LoginRefusedOnPrimary(why));
     }
     let frozen = seen.postgres.frozen;
     let recovers = matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);

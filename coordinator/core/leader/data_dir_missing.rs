@@ -29,9 +29,9 @@ pub fn waits_for_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<
 /// Decides while this node holds the lease and Postgres still runs. A fast shutdown sends the
 /// remaining WAL to the standbys.
 pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> Decision {
-    let because = Reason::VanishedHandOver(what.into());
+    let because = Reason::DataDeletedHandOver(what.into());
     if !candidates::has_candidate(seen) {
-        let without_candidate = |obstacles| Reason::VanishedAlone { what: what.into(), obstacles };
+        let without_candidate = |obstacles| Reason::DataDeletedNoCandidate { what: what.into(), obstacles };
         return wait_for_candidate(seen, memory, because, without_candidate);
     }
     memory.intent = Some(StopIntent::GiveUp(because.clone()));

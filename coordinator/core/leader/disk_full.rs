@@ -35,8 +35,8 @@ pub fn hand_over(seen: &Observation, memory: &Memory) -> Option<Decision> {
 /// Returns the reason that a leader without free disk space reports.
 pub fn reason_without_candidate(seen: &Observation) -> Option<Reason> {
     seen.storage.disk.full.then(|| match peers::all_asked(seen, POLL_INTERVAL * 2) {
-        true => Reason::NoRoom { obstacles: candidates::obstacles_text(seen) },
-        false => Reason::NoRoomHandOver,
+        true => Reason::DiskFull { obstacles: candidates::obstacles_text(seen) },
+        false => Reason::DiskFullHandOver,
     })
 }
 

@@ -31,9 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 fn reason_without_request(seen: &Observation) -> Reason {
     match seen.me.leader_obstacles.first() {
         _ if seen.requests.shutdown.is_some() => Reason::Stopping,
-        Some(why) => Reason::Withheld(why.clone()),
-        None if seen.storage.disk.full => Reason::NoRoomHandOver,
-        None => Reason::Withheld(String::from("the reason has ended, but the handover had begun")),
+        Some(why) => Reason::UnsafeToLead(why.clone()),
+        None if seen.storage.disk.full => Reason::DiskFullHandOver,
+        None => Reason::UnsafeToLead(String::from("the reason has ended, but the handover had begun")),
     }
 }
 
@@ -50,7 +50,7 @@ pub fn next_step(
         None => reason_without_request(seen),
     };
     if seen.postgres.process != ProcessState::Gone {
-        let kept = seen.jobs.ended.as_ref().and_then(|ended| ended.kept.clone());
+        let kept = seen.jobs.ended.as_ref().and_then(|ended| ended.stop_refused.clone());
         if let (Some(revision), Some(why)) = (revision, kept) {
             // The clients go on with their transactions, so the switchover does not take place.
             memory.intent = None;

@@ -36,7 +36,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     let Some(epoch) = seen.lease.map(|held| held.epoch) else {
         return Decision::wait(seen, memory, Reason::LeaseLost);
     };
-    if let Some(decision) = silent_leader::stop_if_uncovered(seen, &memory) {
+    if let Some(decision) = silent_leader::stop_if_commits_do_not_wait(seen, &memory) {
         return decision;
     }
     if let Some(StopIntent::HandOver { revision, candidate, since }) = memory.intent.clone() {
@@ -47,7 +47,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
     }
     if let Some(why) = seen.me.leader_obstacles.first().filter(|_| seen.store.reachable) {
         if let Some(until) = fencer_start_deadline(seen, &memory) {
-            return Decision::wait(seen, memory, Reason::Withheld(why.clone())).wake_by(until);
+            return Decision::wait(seen, memory, Reason::UnsafeToLead(why.clone())).wake_by(until);
         }
         // A safety setting cannot be applied on this node, so hand leadership to a member that can
         // apply it.
@@ -93,7 +93,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
             if memory.bootstrap.running && seen.postgres.process == ProcessState::Gone =>
         {
             let steps = [Step::Begin(Task::FirstStart { epoch })];
-            return Decision::act(seen, memory, Reason::FoundCluster, steps);
+            return Decision::act(seen, memory, Reason::CreatedCluster, steps);
         }
         DataDirState::NotRead | DataDirState::Present(_) => {}
     }
@@ -118,7 +118,7 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
         (_, Some(running)) if running.standby.is_none() => run_as_primary(seen, memory, epoch, running),
         // The decision for a standby depends on its control file, which was not read yet.
         (_, Some(_)) if !matches!(seen.storage.data, DataDirState::Present(_)) => {
-            Decision::wait(seen, memory, Reason::LookFirst)
+            Decision::wait(seen, memory, Reason::DataDirNotRead)
         }
         (_, Some(_)) => promote::promote(seen, memory, epoch),
         (_, None) => crash::handle_silent_server(seen, memory),
@@ -152,7 +152,7 @@ fn handle_unreadable_data(seen: &Observation, memory: Memory, why: &str) -> Deci
         return crash::release_without_data(seen, memory, why);
     }
     let asking = Reason::UnreadableData(String::from(why));
-    let without_candidate = |obstacles| Reason::UnreadableAlone { why: String::from(why), obstacles };
+    let without_candidate = |obstacles| Reason::UnreadableNoCandidate { why: String::from(why), obstacles };
     data_dir_missing::wait_for_candidate(seen, memory, asking, without_candidate)
 }
 
@@ -168,7 +168,7 @@ fn repair_control_file(seen: &Observation, mut memory: Memory, why: &str) -> Dec
     }
     let checkpoint = (seen.jobs.running.is_none() && !tried).then_some(Step::Begin(Task::Checkpoint));
     let steps = checkpoint.into_iter().chain(peers::poll_members(seen));
-    Decision::act(seen, memory, Reason::Mend(String::from(why)), steps)
+    Decision::act(seen, memory, Reason::RepairControlFile(String::from(why)), steps)
         .wake_by(seen.now + Duration::from_secs(1))
 }
 
@@ -213,7 +213,7 @@ fn run_as_primary(
             (Some(because), _) => Decision::act(seen, memory, because, steps),
             (None, _) if seen.postgres.locked_out.is_some() => {
                 let why = seen.postgres.locked_out.clone().unwrap_or_default();
-                Decision::act(seen, memory, Reason::LockedOut(why), steps)
+                Decision::act(seen, memory, Reason::LoginRefusedOnPrimary(why), steps)
             }
             (None, Some(due)) if due > 0 => Decision::act(seen, memory, Reason::HandOverScheduled, steps)
                 .wake_by(seen.now + Duration::from_secs(due.unsigned_abs())),

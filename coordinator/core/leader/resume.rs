@@ -48,7 +48,7 @@ pub fn stop_standby(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     (free && alone && latest && complete && quick).then(|| {
         let mut memory = memory.clone();
         memory.intent = previous_attempt(epoch);
-        let mut decision = step_down::stop(seen, memory, Reason::WriteOn, StopMode::Fast);
+        let mut decision = step_down::stop(seen, memory, Reason::ContinueAsPrimary, StopMode::Fast);
         decision.steps.splice(0..0, set_standby_names(seen, &view));
         decision
     })
@@ -76,7 +76,7 @@ pub fn start_primary(seen: &Observation, memory: Memory, epoch: Epoch) -> Decisi
     }
     let Some(failure) = memory.last_failure(is_starting) else {
         let task = Task::RestartInPlace { epoch, closed: client_gate::must_close(seen) };
-        return Decision::act(seen, memory, Reason::WriteOn, [Step::Begin(task)]);
+        return Decision::act(seen, memory, Reason::ContinueAsPrimary, [Step::Begin(task)]);
     };
     let (again, what) = (failure.again, failure.what.clone());
     match failure.task {

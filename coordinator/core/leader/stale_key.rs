@@ -33,10 +33,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub fn adopt(seen: &Observation, mut memory: Memory) -> Decision {
     let view = seen.view();
     if let Some(why) = seen.me.leader_obstacles.first().filter(|_| !seen.may_write()) {
-        return release_key(seen, memory, &view, Reason::NotEligible(Obstacle::Withheld(why.clone())));
+        return release_key(seen, memory, &view, Reason::NotEligible(Obstacle::UnsafeToLead(why.clone())));
     }
     let (Some(leader), DataDirState::Present(control)) = (&view.leader, &seen.storage.data) else {
-        return Decision::wait(seen, memory, Reason::NothingToOffer);
+        return Decision::wait(seen, memory, Reason::NoLeaderAndNoData);
     };
     if let Some(because) = system_id::mismatch(&view, control) {
         return Decision::act(seen, memory, because, [Step::Exit { code: 1 }]);

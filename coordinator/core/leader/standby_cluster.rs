@@ -54,7 +54,7 @@ pub fn decide_as_leader(seen: &Observation, memory: Memory, epoch: Epoch) -> Dec
 /// This cluster was a primary a moment ago and must now replicate from another. The shutdown sends
 /// all WAL first, so that the other cluster can continue from there.
 fn demote(seen: &Observation, memory: Memory) -> Decision {
-    step_down::stop(seen, memory, Reason::DemoteSite, StopMode::Handover)
+    step_down::stop(seen, memory, Reason::DemoteCluster, StopMode::Handover)
 }
 
 fn start(seen: &Observation, memory: Memory) -> Decision {

@@ -157,7 +157,7 @@ fn run_checkpoint(
     memory.leader.switchover_checkpoints = Some(ready);
     // Wait for a checkpoint that already runs. If it has run for long, another one follows.
     let checkpoint = (!is_checkpoint_running(seen)).then_some(Step::Begin(Task::Checkpoint));
-    Some(Decision::act(seen, memory, Reason::HandOverReadies, checkpoint))
+    Some(Decision::act(seen, memory, Reason::HandOverCheckpoint, checkpoint))
 }
 
 /// True if the switchover is due now. Returns an error if the request must be dropped.
@@ -182,7 +182,7 @@ fn is_due(seen: &Observation, failover: &Versioned<Failover>, begun: bool) -> Re
 pub fn checkpoint_reason(seen: &Observation, memory: &Memory) -> Option<Reason> {
     let asked = seen.view().failover.as_ref().map(|failover| failover.revision);
     let ours = asked.is_some() && asked == memory.leader.switchover_checkpoints.map(|ready| ready.request);
-    (ours && is_checkpoint_running(seen)).then_some(Reason::HandOverReadies)
+    (ours && is_checkpoint_running(seen)).then_some(Reason::HandOverCheckpoint)
 }
 
 /// Returns the checkpoints so far, including the time of a running one.

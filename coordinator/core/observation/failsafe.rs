@@ -17,7 +17,7 @@ pub struct FailsafeState {
     /// enough promises by each of them.
     pub unconfirmed: Vec<FailsafeVoters>,
     /// The answers of the members to this leader.
-    pub leaves: BTreeMap<NodeName, FailsafeAnswer>,
+    pub answers: BTreeMap<NodeName, FailsafeAnswer>,
     /// The votes of the members, and of this node, for this candidate.
     #[serde(default)]
     pub votes: BTreeMap<NodeName, FailsafeAnswer>,
@@ -69,7 +69,7 @@ pub struct FailsafeAnswer {
     /// True while that question has no answer.
     pub open: bool,
     /// The result of the last finished question.
-    pub said: FailsafeReply,
+    pub reply: FailsafeReply,
     /// The last promise it made.
     pub given: Option<MemberPromise>,
     /// The WAL position that it reported.

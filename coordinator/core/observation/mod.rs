@@ -241,7 +241,7 @@ pub struct JobOutcome {
     pub failure: Option<String>,
     /// Why a stop or restart was refused; the server runs on.
     #[serde(default)]
-    pub kept: Option<String>,
+    pub stop_refused: Option<String>,
 }
 
 /// The timeline history of the leader's server.
@@ -434,7 +434,7 @@ pub struct DetachRequest {
     /// When the request arrived, or when the store was last unreachable after that.
     pub at: Moment,
     /// When this server stopped streaming because of the request.
-    pub turned: Option<Moment>,
+    pub detached_at: Option<Moment>,
 }
 
 impl DetachRequest {

@@ -2,7 +2,7 @@
 //! and promotes Postgres only on request (as in Patroni).
 
 use crate::decision::Decision;
-use crate::election::checks;
+use crate::election::other_primary;
 use crate::leader::{handover, promote, resume, stale_key, standby_cluster, switchover, upkeep};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
@@ -55,7 +55,8 @@ fn as_leader(seen: &Observation, mut memory: Memory) -> Decision {
     }
     let view = seen.view();
     if seen.postgres.running.is_none() && seen.may_write() {
-        let because = seen.postgres.locked_out.clone().map_or(Reason::StartingHere, Reason::LockedOut);
+        let because =
+            seen.postgres.locked_out.clone().map_or(Reason::StartingHere, Reason::LoginRefusedOnPrimary);
         return Decision::wait(seen, memory, because);
     }
     if !seen.is_primary() {
@@ -130,13 +131,13 @@ fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
     }
     // There may be another primary. Then the operator must choose the leader.
     if named.is_none() {
-        let open = checks::members_to_ask(seen, &memory, &view);
+        let open = other_primary::members_to_ask(seen, &memory, &view);
         if !open.is_empty() {
             let because = memory.election.why_not_taken.clone().unwrap_or(Reason::AskOthers);
             return Decision::act(seen, memory, because, ask(seen, open));
         }
-        if let Some(obstacle) =
-            checks::later_leader_in_store(seen, &view).or_else(|| checks::later_timeline_of_member(seen))
+        if let Some(obstacle) = other_primary::later_leader_in_store(seen, &view)
+            .or_else(|| other_primary::later_timeline_of_member(seen))
         {
             let because = Reason::NotEligible(obstacle);
             memory.election.why_not_taken = Some(because.clone());
@@ -149,7 +150,7 @@ fn without_leader(seen: &Observation, mut memory: Memory) -> Decision {
 
 /// Returns the candidate that an operator named for an immediate failover or switchover.
 fn named_candidate<'a>(seen: &Observation, view: &'a dcs::ClusterView) -> Option<&'a str> {
-    checks::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref())
+    other_primary::immediate_request(seen, view).and_then(|failover| failover.candidate.as_deref())
 }
 
 /// Keeps a running standby connected to the leader. A stopped server stays stopped, unless this

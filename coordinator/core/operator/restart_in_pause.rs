@@ -6,7 +6,7 @@ use alloc::string::ToString;
 use core::time::Duration;
 
 use crate::decision::Decision;
-use crate::election::checks;
+use crate::election::other_primary;
 use crate::leader::stale_key;
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
@@ -62,7 +62,7 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
     memory.failure = failure;
     let mut decision = match seen.state_of_key() {
         _ if seen.postgres.process == ProcessState::Leftovers => {
-            Decision::act(seen, memory, Reason::Remnants, [Step::Begin(Task::KillRemnants)])
+            Decision::act(seen, memory, Reason::LeftoverProcesses, [Step::Begin(Task::KillRemnants)])
         }
         _ if seen.holds_lease() => as_leader(seen, memory, control),
         LeaderKeyState::HeldBy(leader) => replica::decide(seen, memory, &leader),
@@ -106,7 +106,7 @@ fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> 
         return Decision::act(seen, memory, Reason::AskOthers, peers::ask(seen, open));
     }
     let obstacle = failsafe::obstacle(seen, &view, &seen.me.name)
-        .or_else(|| checks::primary_alive(seen))
+        .or_else(|| other_primary::primary_alive(seen))
         .or_else(|| candidate::quorum_obstacle(seen, &view));
     if let Some(obstacle) = obstacle {
         let asked = peers::ask_again(seen, POLL_INTERVAL);

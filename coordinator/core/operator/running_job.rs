@@ -50,7 +50,7 @@ pub fn decide(seen: &Observation, memory: &Memory) -> Option<Decision> {
         if let Some(to) = handover::next_leader(seen, memory) {
             // Another member has the complete WAL, so this server can be killed.
             let steps = [Step::Cancel, Step::Begin(Task::KillRemnants)];
-            return Some(Decision::act(seen, memory.clone(), Reason::NotAwaited(to), steps));
+            return Some(Decision::act(seen, memory.clone(), Reason::SilentStandbySkipped(to), steps));
         }
         steps.extend(peers::ask_again(seen, POLL_INTERVAL));
     }
@@ -102,7 +102,7 @@ fn is_held_up(seen: &Observation, job: &Job) -> bool {
     // When this cluster becomes a standby cluster, the other cluster may read only the WAL archive.
     // The last checkpoint is archived at the end of the shutdown.
     let ends_here = seen.holds_lease() && seen.settings.standby_cluster.is_none();
-    stops && ends_here && seen.postgres.lingers
+    stops && ends_here && seen.postgres.waits_for_standbys
 }
 
 /// A repeated repair that has run for less than this may still fail at once, as it did before.

@@ -40,7 +40,7 @@ pub enum Reason {
     Promised(NodeName),
     /// This node needs more votes to lead, because the last leader may continue without the store
     /// (failsafe mode).
-    SeekVotes {
+    NeedVotes {
         /// Number of votes that it needs, with its own.
         needed: usize,
         /// The members that do not vote for it, or have not answered.
@@ -62,7 +62,7 @@ pub enum Reason {
     /// Postgres already runs here and serves clients, but this node cannot become leader yet.
     NotTakenOver(String),
     /// The data directory must be checked before any other step.
-    LookFirst,
+    DataDirNotRead,
     /// The state of the data directory cannot be read, so it is not changed.
     UnreadableData(String),
     /// This node has the data of a replica, but the store has no cluster yet.
@@ -72,12 +72,12 @@ pub enum Reason {
     /// The store was restored from an old backup, which contains an old leader key.
     OldKey(NodeName),
     /// A step was interrupted and left the data directory unusable.
-    ToxicData(Unfinished),
+    UnfinishedDataDir(Unfinished),
     // bootstrap
     /// This node creates the cluster.
     CreateCluster,
     /// The new cluster is created, and this node becomes its primary.
-    FoundCluster,
+    CreatedCluster,
     /// Another node is creating the cluster.
     WaitForBootstrap,
     /// A member has the data of a cluster that the store does not know, so no new cluster is
@@ -88,7 +88,7 @@ pub enum Reason {
     /// The cluster could not be created.
     BootstrapFailed(String),
     /// The cluster exists but has no leader, and this node has no data.
-    NothingToOffer,
+    NoLeaderAndNoData,
     /// There is no leader, and a replica can be created without one (`no_leader`).
     RestoreReplica,
     /// The replica could not be created without a leader.
@@ -100,7 +100,7 @@ pub enum Reason {
     NoSynchronousStandby,
     /// Postgres has restarted after a crash. Clients must wait until enough synchronous standbys
     /// have the data that they could read.
-    NotAdmitted {
+    ClosedToClients {
         /// The standbys that this leader waits for.
         standbys: String,
         /// Missing WAL of the slowest one in bytes, rounded up to a power of two. `None`: too few
@@ -109,7 +109,7 @@ pub enum Reason {
     },
     /// Enough synchronous standbys have the data that clients could read. Postgres restarts to
     /// accept clients.
-    Admitting {
+    OpeningToClients {
         /// True if the last try failed; the next one follows after a pause.
         failed: bool,
     },
@@ -138,21 +138,21 @@ pub enum Reason {
     CandidateReady(NodeName),
     /// The control file of the running primary is damaged. Postgres writes it again at a
     /// checkpoint.
-    Mend(String),
+    RepairControlFile(String),
     /// The postmaster has ended, but other processes of Postgres still run.
-    Remnants,
+    LeftoverProcesses,
     /// A signal has stopped the postmaster.
     PostmasterFrozen,
     /// The primary runs but refuses the login of the daemon. Clients may still work, so there is no
     /// failover.
-    LockedOut(String),
+    LoginRefusedOnPrimary(String),
     /// The primary did not answer in time.
     PrimarySilent,
     /// The Postgres of the leader started as a standby, but did not become consistent in time.
     NeverConsistent,
     /// The store answers again, and there was no other leader meanwhile. Postgres continues as
     /// primary.
-    WriteOn,
+    ContinueAsPrimary,
     /// Postgres ended before its promotion was complete.
     StandbyEnded,
     /// An operator changed `synchronous_standby_names`, and the leader cannot tell the standbys
@@ -204,7 +204,7 @@ pub enum Reason {
     /// The leader of the standby cluster starts to replicate from the other cluster.
     FollowRemote,
     /// The cluster becomes a standby cluster.
-    DemoteSite,
+    DemoteCluster,
     // handing over
     /// A switchover starts.
     HandOver {
@@ -218,7 +218,7 @@ pub enum Reason {
     },
     /// Postgres waits only for a standby that does not answer. Another member has all WAL, so the
     /// switchover continues.
-    NotAwaited(NodeName),
+    SilentStandbySkipped(NodeName),
     /// Postgres has stopped, but no member has confirmed yet that it has all WAL.
     WaitForCandidate,
     /// No candidate can become leader.
@@ -226,28 +226,28 @@ pub enum Reason {
     /// This node is the leader, and a switchover is scheduled.
     HandOverScheduled,
     /// Postgres writes a checkpoint before the switchover, so that it stops faster.
-    HandOverReadies,
+    HandOverCheckpoint,
     /// The failover request does not apply to this leader, so it is deleted.
     StaleFailover(String),
     /// The disk of this leader is full, and a member with free space can become leader.
-    NoRoomHandOver,
+    DiskFullHandOver,
     /// The disk of this leader is full, and no member with free space can become leader.
-    NoRoom {
+    DiskFull {
         /// The obstacle of each other member.
         obstacles: String,
     },
     /// The data directory was deleted while this leader runs, and another member can become leader.
-    VanishedHandOver(String),
+    DataDeletedHandOver(String),
     /// The data directory was deleted while this leader runs, and no other member can become leader
     /// yet.
-    VanishedAlone {
+    DataDeletedNoCandidate {
         /// The deleted part.
         what: String,
         /// The obstacle of each other member.
         obstacles: String,
     },
     /// The data directory of this leader cannot be read, and no other member can become leader yet.
-    UnreadableAlone {
+    UnreadableNoCandidate {
         /// What cannot be read.
         why: String,
         /// The obstacle of each other member.
@@ -255,17 +255,17 @@ pub enum Reason {
     },
     /// The data directory was deleted while a primary ran here. An operator must check it before a
     /// new copy is made.
-    Vanished(String),
+    DataDeleted(String),
     // following
     /// This node is a replica, and all is well.
     Following(NodeName),
     /// Postgres runs as a replica here, but refuses the login of the daemon.
-    KeptOut(String),
+    LoginRefusedOnStandby(String),
     /// This synchronous standby must stop, and asks the leader first to remove it from the
     /// synchronous standbys.
     AskRelease,
     /// Postgres paused the replay because its settings are lower than those of the primary.
-    Insufficient,
+    SettingsTooLow,
     /// Logical replication slots of the leader are missing on this standby.
     CopySlots(NodeName),
     /// Another node is the leader, and this node starts to replicate from it.
@@ -286,7 +286,7 @@ pub enum Reason {
     /// The timeline history of the leader must be read first.
     ReadLeaderHistory(NodeName),
     /// The leader has not written a checkpoint on its new timeline yet.
-    WaitForSettled(NodeName),
+    WaitForLeaderCheckpoint(NodeName),
     /// The history of this node differs from that of the leader.
     Diverged {
         /// The last common position known.
@@ -327,7 +327,7 @@ pub enum Reason {
     /// The request of an operator was refused.
     Declined(String),
     /// A safety setting of the cluster does not work here, so this node must not be leader.
-    Withheld(String),
+    UnsafeToLead(String),
     /// The daemon is stopping.
     Stopping,
     /// The daemon is stopping, and Postgres keeps running.
@@ -361,7 +361,7 @@ impl Reason {
             | Self::Following(_)
             | Self::CopySlots(_)
             | Self::HandOverScheduled
-            | Self::HandOverReadies
+            | Self::HandOverCheckpoint
             | Self::HandOverImpossible(_)
             | Self::StaleFailover(_)
             | Self::FailsafeLeads

@@ -33,7 +33,7 @@ impl fmt::Display for Reason {
                 f,
                 "leaving the lease alone: {leader} has lost the store, and this node has promised to let it go on (failsafe mode)"
             ),
-            Self::SeekVotes { needed, open } => write!(
+            Self::NeedVotes { needed, open } => write!(
                 f,
                 "the last leader may go on without the store, so this node leads only with {needed} vote{} (failsafe mode): {open}; if the members without an answer are stopped for certain, turn the mode off and name this one: matriarchctl failover",
                 if *needed == 1 { "" } else { "s" }
@@ -44,33 +44,33 @@ impl fmt::Display for Reason {
                 "{leader} reports that it is the new leader, but the store does not show this yet: replication stops until it does"
             ),
             Self::WrongCluster { here, cluster } => wrong_cluster(f, *here, *cluster),
-            Self::LookFirst => f.write_str("looking at the data directory first"),
+            Self::DataDirNotRead => f.write_str("looking at the data directory first"),
             Self::UnreadableData(why) => write!(f, "the data directory cannot be checked ({why}); nothing is touched until a person has looked"),
             Self::ReplicaWithoutCluster => f.write_str("this data directory is a replica's and the cluster was never initialised: start the primary's node first; if it is a restored backup that should lead, rename its standby.signal to recovery.signal"),
             Self::OldKey(name) => write!(f, "the store has old records again (a backup of it was put back), and by them {name} leads: waiting for that key to run out; if {name} really leads now and its data is to stay, clone this node again (matriarchctl reinit)"),
             Self::RecordsLost => f.write_str("the store lost the cluster's records: waiting for the node that led last to write them again: start it; if it is gone for good, name another and accept the loss (matriarchctl failover); if a new cluster is meant, restart the daemons that have no data"),
-            Self::ToxicData(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to rewind from again"),
-            Self::ToxicData(Unfinished::Bootstrap) => f.write_str("this node's bootstrap did not finish: moving its files to the quarantine"),
+            Self::UnfinishedDataDir(Unfinished::Rewind) => f.write_str("a rewind of this data directory was interrupted: it is not started, waiting for a leader to rewind from again"),
+            Self::UnfinishedDataDir(Unfinished::Bootstrap) => f.write_str("this node's bootstrap did not finish: moving its files to the quarantine"),
             Self::CreateCluster => f.write_str("trying to bootstrap a new cluster"),
             Self::CreateStandby => f.write_str("trying to bootstrap a new standby cluster from the one that it follows"),
             Self::StandbyLeading => f.write_str("no action. I am the standby leader with the lock"),
             Self::FollowRemote => f.write_str("I hold the lock, and follow the other cluster (standby_cluster)"),
-            Self::DemoteSite => f.write_str("demoting: standby_cluster is set, so this cluster takes no writes any more and follows the other one"),
-            Self::FoundCluster => f.write_str("initialized a new cluster"),
+            Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster takes no writes any more and follows the other one"),
+            Self::CreatedCluster => f.write_str("initialized a new cluster"),
             Self::WaitForBootstrap => f.write_str("waiting for leader to bootstrap"),
             Self::DataElsewhere(name) => write!(f, "not creating a cluster: {name} has data of one, whose records the store may have lost; start the node that led last; if a new cluster is meant, move the data of {name} away and restart this daemon"),
             Self::MayNotBootstrap => f.write_str("the cluster is not initialized, and this node may not create it (no bootstrap section, or nofailover)"),
             Self::BootstrapFailed(why) => write!(f, "failed to bootstrap the cluster: {why}"),
             Self::RestoreReplica => f.write_str("no data here and there is no leader: making a replica by the methods that need no leader (no_leader)"),
             Self::RestoreFailed(why) => write!(f, "no data here and there is no leader, and no replica could be made without a leader: {why}"),
-            Self::NothingToOffer => f.write_str("waiting for a leader to clone from: the cluster is initialised and this node has no data"),
+            Self::NoLeaderAndNoData => f.write_str("waiting for a leader to clone from: the cluster is initialised and this node has no data"),
             Self::Leading => f.write_str("no action. I am the leader with the lock"),
             Self::NoSynchronousStandby => f.write_str(
                 "I am the leader with the lock, and commits wait: no standby can acknowledge them (synchronous_mode_strict)",
             ),
-            Self::NotAdmitted { standbys, lacks } => not_admitted(f, standbys, *lacks),
-            Self::Admitting { failed: true } => f.write_str("restarting Postgres to let clients in has failed, as the log says, and is tried again in a moment; so far only replication and the superuser are let in"),
-            Self::Admitting { failed: false } => f.write_str("restarting Postgres to let clients in: what they may read is on the synchronous standbys as well, or synchronous_mode_strict is off"),
+            Self::ClosedToClients { standbys, lacks } => not_admitted(f, standbys, *lacks),
+            Self::OpeningToClients { failed: true } => f.write_str("restarting Postgres to let clients in has failed, as the log says, and is tried again in a moment; so far only replication and the superuser are let in"),
+            Self::OpeningToClients { failed: false } => f.write_str("restarting Postgres to let clients in: what they may read is on the synchronous standbys as well, or synchronous_mode_strict is off"),
             Self::LeaseWithoutRight(obstacle) => {
                 write!(f, "releasing the lease: another member may have commits that are missing here ({obstacle})")
             }
@@ -84,17 +84,17 @@ impl fmt::Display for Reason {
             Self::CrashRestart { to_recover } => write!(f, "Postgres ended on its own: starting it again under the lease ({to_recover} bytes of WAL to recover)"),
             Self::CannotStart(why) => write!(f, "Postgres cannot be started here ({why}): releasing the lease"),
             Self::CandidateReady(name) => write!(f, "Postgres crashed here and {name} has all of its WAL: releasing the lease"),
-            Self::Mend(why) => write!(f, "leading, but {why}: Postgres still has it in memory, and writes it again with a checkpoint"),
-            Self::Remnants => f.write_str("the postmaster is gone, other processes of the instance are not: killing them"),
+            Self::RepairControlFile(why) => write!(f, "leading, but {why}: Postgres still has it in memory, and writes it again with a checkpoint"),
+            Self::LeftoverProcesses => f.write_str("the postmaster is gone, other processes of the instance are not: killing them"),
             Self::PostmasterFrozen => f.write_str("a signal has stopped the postmaster (state T), so that no client can connect: killing the instance"),
             Self::NeverConsistent => f.write_str(
                 "Postgres does not get ready as a standby and time has run out: releasing the lease, another member is back",
             ),
-            Self::WriteOn => f.write_str("the lease is still mine and there was no other leader since: starting Postgres as primary again"),
+            Self::ContinueAsPrimary => f.write_str("the lease is still mine and there was no other leader since: starting Postgres as primary again"),
             Self::StandbyEnded => f.write_str(
                 "Postgres ended before it was promoted: starting it again as a standby under the lease",
             ),
-            Self::LockedOut(why) => write!(f, "leading, but Postgres does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
+            Self::LoginRefusedOnPrimary(why) => write!(f, "leading, but Postgres does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
             Self::PrimarySilent => f.write_str("Postgres does not answer and time has run out: demoting"),
             Self::StandbyNamesChanged => f.write_str("synchronous_standby_names was changed by hand, and the store does not answer: stopping Postgres, because a standby could take over meanwhile; use ALTER SYSTEM RESET synchronous_standby_names"),
             Self::LeaderSilent(leader) => write!(f, "the host of the leader ({leader}) does not answer: asking the other members if they hear it"),
@@ -118,34 +118,34 @@ impl fmt::Display for Reason {
             Self::HandOver { to: Some(to) } => write!(f, "manual failover: demoting myself for {to}"),
             Self::HandOver { to: None } => f.write_str("manual failover: demoting myself"),
             Self::HandOverLease { to } => write!(f, "Postgres is stopped and {to} has its last checkpoint: releasing the lease"),
-            Self::NotAwaited(to) => write!(f, "Postgres has written its last checkpoint, {to} has it, and another standby does not answer: not waiting for that one"),
+            Self::SilentStandbySkipped(to) => write!(f, "Postgres has written its last checkpoint, {to} has it, and another standby does not answer: not waiting for that one"),
             Self::WaitForCandidate => f.write_str("Postgres is stopped: waiting for a member to confirm that it has the last checkpoint"),
             Self::HandOverImpossible(why) => write!(f, "manual failover is not possible: {why}"),
             Self::HandOverScheduled => f.write_str("no action. I am the leader with the lock (a switchover is scheduled)"),
-            Self::HandOverReadies => f.write_str("manual failover: writing a checkpoint first, while clients are served"),
+            Self::HandOverCheckpoint => f.write_str("manual failover: writing a checkpoint first, while clients are served"),
             Self::StaleFailover(why) => write!(f, "clearing the failover key: {why}"),
-            Self::NoRoomHandOver => f.write_str("no room is left where Postgres writes: a member that has room is to lead"),
-            Self::NoRoom { obstacles } => write!(
+            Self::DiskFullHandOver => f.write_str("no room is left where Postgres writes: a member that has room is to lead"),
+            Self::DiskFull { obstacles } => write!(
                 f,
                 "leading, but no room is left where Postgres writes, and no member with free disk space can take over ({obstacles}): make room beside the data directory or enlarge its volume, and remove nothing inside it by hand"
             ),
-            Self::VanishedHandOver(what) => write!(f, "{what} was removed under the running server: giving leadership away"),
-            Self::VanishedAlone { what, obstacles } => write!(
+            Self::DataDeletedHandOver(what) => write!(f, "{what} was removed under the running server: giving leadership away"),
+            Self::DataDeletedNoCandidate { what, obstacles } => write!(
                 f,
                 "{what} was removed under the running server, and no other member can lead ({obstacles}): leave Postgres running, for its open files may be the last copy (ls -l /proc/PID/fd), and bring another member up"
             ),
-            Self::UnreadableAlone { why, obstacles } => write!(
+            Self::UnreadableNoCandidate { why, obstacles } => write!(
                 f,
                 "leading, but the data directory cannot be read ({why}), and no other member can lead ({obstacles}): leave Postgres running, check the disk, and start another member"
             ),
-            Self::Vanished(what) => write!(
+            Self::DataDeleted(what) => write!(
                 f,
                 "{what} was removed under the running primary: nothing is written over what may be left of it; if you do not need this data, move the rest aside and make a new copy (matriarchctl reinit)"
             ),
             Self::Following(leader) => write!(f, "no action. I am a secondary following the leader ({leader})"),
-            Self::KeptOut(why) => write!(f, "Postgres runs here and does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
+            Self::LoginRefusedOnStandby(why) => write!(f, "Postgres runs here and does not let matriarch in: {why}; correct postgresql.authentication.superuser or the server, and reload"),
             Self::AskRelease => f.write_str("about to stop Postgres: waiting for the leader to release this synchronous standby first, so that no commit waits for it"),
-            Self::Insufficient => f.write_str("Postgres has paused replay, since its settings are lower than the primary's: restarting it with those of the cluster"),
+            Self::SettingsTooLow => f.write_str("Postgres has paused replay, since its settings are lower than the primary's: restarting it with those of the cluster"),
             Self::CopySlots(leader) => write!(f, "restarting Postgres to take over logical slots of the leader ({leader}), so that they outlive it"),
             Self::Follow(leader) => write!(f, "following the leader ({leader})"),
             Self::LeaderNotReady(leader) => write!(f, "waiting for the leader ({leader}) to take connections"),
@@ -155,7 +155,7 @@ impl fmt::Display for Reason {
             Self::LeaseLost => f.write_str("demoting: the lease is not mine any more"),
             Self::NeedClone(leader) => write!(f, "no data here: cloning, {leader} leads"),
             Self::ReadLeaderHistory(leader) => write!(f, "comparing histories with the leader ({leader})"),
-            Self::WaitForSettled(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
+            Self::WaitForLeaderCheckpoint(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
             Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history left the leader's at {fork} of timeline {timeline}"),
             Self::RestoredCopy(leader) => write!(f, "there is a backup_label, so this is a copy that has not recovered yet: starting it as a standby, following the leader ({leader})"),
             Self::RecoverBackup => f.write_str("a restored backup is here (recovery.signal): it recovers from its archive up to its target, and leads after that"),
@@ -172,7 +172,7 @@ impl fmt::Display for Reason {
             Self::Reinitialize => f.write_str("reinitialize in progress, an operator asked for it"),
             Self::CheckBeforeReinit => f.write_str("an operator asked for a new copy: checking that the old one may be replaced"),
             Self::Declined(why) => write!(f, "what an operator asked for is not done: {why}"),
-            Self::Withheld(why) => write!(f, "this node may not lead any more: {why}"),
+            Self::UnsafeToLead(why) => write!(f, "this node may not lead any more: {why}"),
             Self::Stopping => f.write_str("shutting down: an operator stopped the daemon"),
             Self::LeaveRunning => f.write_str("ending the daemon, Postgres goes on"),
             Self::Busy(what) => write!(f, "{what} in progress"),

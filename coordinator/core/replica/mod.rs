@@ -104,7 +104,7 @@ fn wait_for_server(seen: &Observation, mut memory: Memory, name: &NodeName) -> D
     }
     if let Some(why) = seen.postgres.locked_out.clone() {
         // Postgres runs and may accept other clients; only this daemon cannot log in.
-        return Decision::wait(seen, memory, Reason::KeptOut(why));
+        return Decision::wait(seen, memory, Reason::LoginRefusedOnStandby(why));
     }
     let epoch = view.leader.as_ref().map(|key| (name.clone(), key.epoch));
     let doubtful = seen.postgres.silent_since.map(|since| since + CONSISTENCY_TIMEOUT);
@@ -140,6 +140,7 @@ fn follow(
     if let Some(decision) = compare_with_leader(seen, &mut memory, name, &view, running) {
         return decision;
     }
+    // Once more, because a standby may stream from the leader only after their histories were compared.
     if let Some(decision) = change_upstream(seen, &memory, name, &view, running) {
         return decision;
     }
@@ -167,7 +168,7 @@ fn handle_low_settings(seen: &Observation, memory: &Memory) -> Option<Decision> 
 pub fn restart_with_larger_limits(seen: &Observation, memory: &Memory) -> Decision {
     let standby = Some(seen.postgres.upstream.clone());
     let task = Task::Restart { request: None, standby, timeout: None, closed: false };
-    Decision::act(seen, memory.clone(), Reason::Insufficient, [Step::Begin(task)])
+    Decision::act(seen, memory.clone(), Reason::SettingsTooLow, [Step::Begin(task)])
 }
 
 /// Copies logical slots that the leader has and this standby lacks, because their consumers need
@@ -312,8 +313,8 @@ fn is_timeline_uncertain(
 fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Decision {
     let because = Reason::Reinitialize;
     match (&seen.storage.data, seen.postgres.process) {
-        // Once a clone has begun, drop the request for the leader as source. `Demote` lets the copy
-        // start afterwards, also in pause.
+        // When the clone has begun, the request is done. With `Demote`, the new copy is started as a
+        // standby, also in pause.
         (DataDirState::Empty, ProcessState::Gone) => {
             let mut decision = bootstrap::clone(seen, memory, name);
             if decision.steps.iter().any(|step| matches!(step, Step::Begin(_))) {

@@ -204,7 +204,7 @@ fn handle_divergence(
 ) -> Decision {
     let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {
-        return read_leader_history(seen, memory, leader, Reason::WaitForSettled(leader.clone()));
+        return read_leader_history(seen, memory, leader, Reason::WaitForLeaderCheckpoint(leader.clone()));
     }
     // `pg_rewind` compares timeline numbers. If they are equal, it changes nothing and reports
     // success.
@@ -232,17 +232,17 @@ fn handle_divergence(
 pub fn resume_rewind(seen: &Observation, memory: Memory, leader: &NodeName) -> Decision {
     let view = seen.view();
     if !leader_takes_writes(&view, leader) || !has_leader_checkpoint(&view, leader) {
-        return Decision::wait(seen, memory, Reason::WaitForSettled(leader.clone()));
+        return Decision::wait(seen, memory, Reason::WaitForLeaderCheckpoint(leader.clone()));
     }
     if seen.postgres.process != ProcessState::Gone {
         // Another process started this server. It must not run on half-rewound data.
-        return step_down::step_down(seen, memory, Reason::ToxicData(Unfinished::Rewind));
+        return step_down::step_down(seen, memory, Reason::UnfinishedDataDir(Unfinished::Rewind));
     }
-    rewind(seen, memory, leader, Reason::ToxicData(Unfinished::Rewind), 2)
+    rewind(seen, memory, leader, Reason::UnfinishedDataDir(Unfinished::Rewind), 2)
 }
 
-/// Runs `pg_rewind`. After `max_failures` failures it clones instead, if that is allowed: the first time
-/// at once. If a rewind or clone from this leader failed recently, it waits first.
+/// Runs `pg_rewind`. After `max_failures` failed rewinds it clones, if that is allowed. The first clone
+/// does not wait. If a rewind or clone from this leader failed recently, it waits first.
 fn rewind(
     seen: &Observation,
     memory: Memory,

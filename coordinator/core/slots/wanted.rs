@@ -143,7 +143,7 @@ fn member_slots<'a>(seen: &Observation, view: &'a ClusterView) -> BTreeMap<Cow<'
         }
         // The leader's slot of a cascading standby is not used. Advance it to the position that the
         // standby reports.
-        let asked = seen.failsafe.leaves.get(name).and_then(|promise_answer| promise_answer.at);
+        let asked = seen.failsafe.answers.get(name).and_then(|promise_answer| promise_answer.at);
         let reported = from.and(member.wal.xlog_location.max(asked));
         let to = view.status.slots.get(&*slot).copied().max(reported);
         let user = SlotConsumer::is_here(used);

@@ -62,7 +62,7 @@ pub fn stays_closed(seen: &Observation, memory: &Memory) -> bool {
 #[must_use]
 pub fn open(seen: &Observation, memory: Memory) -> Decision {
     let restart = Task::Restart { request: None, standby: None, timeout: None, closed: false };
-    Decision::act(seen, memory, Reason::Admitting { failed: false }, [Step::Begin(restart)])
+    Decision::act(seen, memory, Reason::OpeningToClients { failed: false }, [Step::Begin(restart)])
 }
 
 /// Decides if a closed server can be opened. `None` if it is open. Stores the end of the WAL at the
@@ -74,7 +74,7 @@ pub fn check_opening(
     epoch: Epoch,
     running: &RunningPostgres,
 ) -> Option<GateVerdict> {
-    if !running.closed {
+    if !running.rejects_clients {
         memory.sync.closed_server = None;
         return None;
     }
@@ -84,7 +84,7 @@ pub fn check_opening(
     let verdict = match record_with_standbys(seen, view).filter(|_| is_strict(seen)) {
         _ if is_strict(seen) && is_record_uncertain(seen, view) => {
             let standbys = String::from("the synchronous standbys");
-            GateVerdict::Hold(Reason::NotAdmitted { standbys, lacks: Some(0) })
+            GateVerdict::Hold(Reason::ClosedToClients { standbys, lacks: Some(0) })
         }
         None => GateVerdict::Admit,
         Some(record) => match reason_to_stay_closed(seen, running, record, until) {
@@ -95,7 +95,7 @@ pub fn check_opening(
     Some(match verdict {
         // The last attempt failed, and the server was closed again.
         GateVerdict::Admit if memory.sync.opening_failed_at.is_some_and(|at| seen.now < at + RETRY_DELAY) => {
-            GateVerdict::Hold(Reason::Admitting { failed: true })
+            GateVerdict::Hold(Reason::OpeningToClients { failed: true })
         }
         other => other,
     })
@@ -154,5 +154,5 @@ fn too_few_standbys(
     let standbys = if count < names.len() { format!("{count} of {list}") } else { list };
     // Round up, so that the log gets a new line only when the difference has halved.
     let rounded = |bytes: u64| bytes.checked_next_power_of_two().unwrap_or(u64::MAX);
-    Some(Reason::NotAdmitted { standbys, lacks: last.map(|last| rounded(until.ahead_of(last))) })
+    Some(Reason::ClosedToClients { standbys, lacks: last.map(|last| rounded(until.ahead_of(last))) })
 }

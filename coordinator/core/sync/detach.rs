@@ -18,7 +18,7 @@ pub fn handle_request(seen: &Observation, memory: &Memory) -> Option<Decision> {
     }
     let because = Reason::AskedToDetach(request.leader.clone());
     // After a restart of the daemon, the Postgres settings may still name an upstream.
-    let receives = request.turned.is_none() || seen.postgres.upstream.is_some();
+    let receives = request.detached_at.is_none() || seen.postgres.upstream.is_some();
     let follow = receives.then_some(Step::Follow(None));
     Some(Decision::act(seen, memory.clone(), because, follow))
 }

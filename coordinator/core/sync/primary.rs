@@ -198,7 +198,7 @@ fn track_active_names(
         barrier: None,
         asked,
     });
-    if now.barrier.is_none() && running.quiet && running.at >= now.since + RELOAD_TIME {
+    if now.barrier.is_none() && running.is_checkpointer_idle && running.at >= now.since + RELOAD_TIME {
         now.barrier = Some(running.position);
     }
     memory.sync.active_names = Some(now.clone());

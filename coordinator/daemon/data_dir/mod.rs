@@ -10,7 +10,7 @@ pub mod deletion_watch;
 mod exchange;
 pub mod list;
 mod new_copy;
-mod outside;
+mod outside_parts;
 mod permit;
 pub mod purge;
 mod quarantine;
@@ -26,7 +26,7 @@ pub(crate) mod tests;
 pub use cluster_lock::LockAttempt;
 pub use exchange::{PendingCopy, cannot_be_exchanged, exchange, prepare};
 pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
-pub use outside::free_places;
+pub use outside_parts::free_places;
 pub use permit::{
     RemovalRequest, RequiredSpace, check_without_stopping, may_repair, note_restored_backup,
     note_tested_backup, removal_permit, untested_backup,

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::rename::{identity, is_file_system_root, is_noted, rename, rename_contents};
-use crate::data_dir::{DataDirError, files, outside};
+use crate::data_dir::{DataDirError, files, outside_parts};
 use crate::postgres::process::ProcessError;
 use crate::postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use crate::postgres::{CompleteDataDir, FoundProcesses, Paths, paths, process};
@@ -131,8 +131,10 @@ fn discard(paths: &Paths, path: &Path) -> Result<(), DataDirError> {
     }
     // If a data directory exists by now, these places may belong to it.
     if is_empty(paths).is_ok_and(|empty| empty) {
-        for place in places_outside(path).iter().filter(|place| !outside::is_used_by_others(paths, place)) {
-            outside::empty(place).map_err(files("removing parts of the unfinished", path))?;
+        for place in
+            places_outside(path).iter().filter(|place| !outside_parts::is_used_by_others(paths, place))
+        {
+            outside_parts::empty(place).map_err(files("removing parts of the unfinished", path))?;
         }
     }
     remove_unfinished(path).map_err(files("removing the unfinished", path))

@@ -51,7 +51,7 @@ pub struct PurgeRequest {
     /// True if the cluster is paused.
     pub paused: bool,
     /// The person or the rule that allows the deletion.
-    pub leave: PurgeAuthorization,
+    pub authorization: PurgeAuthorization,
 }
 
 /// A directory that is being deleted, with its file system and inode.
@@ -225,7 +225,7 @@ fn is_needed_by_rewind(paths: &Paths, entry: &Path) -> bool {
 fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
     let (entry, ticket) =
         read_entry(paths, &request.entry, &content(&request.entry), request.identity_when_decided);
-    let authorization = match request.leave {
+    let authorization = match request.authorization {
         PurgeAuthorization::Age { retention, .. } => {
             let kept = ticket.and_then(|ticket| age(&ticket));
             PurgeAuthorization::Age { kept, retention }
@@ -244,7 +244,7 @@ fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
         cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),
         protected: request.protected,
         paused: request.paused,
-        leave: authorization,
+        authorization: authorization,
     }
 }
 
@@ -349,7 +349,7 @@ mod tests {
             cluster_lock: Some(cluster_lock(true)),
             protected: false,
             paused: false,
-            leave: PurgeAuthorization::OnePerson,
+            authorization: PurgeAuthorization::OnePerson,
         }
     }
 
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(refused(PurgeRequest { protected: true, ..asked() }), RemovalRefusal::Protected.into());
         let young = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::from_secs(60) };
         assert_eq!(
-            refused(PurgeRequest { leave: young, ..asked() }),
+            refused(PurgeRequest { authorization: young, ..asked() }),
             PurgeObstacle::Young,
             "its ticket says how old it is"
         );

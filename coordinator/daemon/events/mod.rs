@@ -120,7 +120,7 @@ impl Events {
                     desk.get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
                 let waiting = waiting_approvals(&paths).await;
                 desk.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
-                desk.book.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
+                desk.queue.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
             } else {
                 desk = None;
                 Moment::default()
@@ -154,7 +154,7 @@ async fn waiting_approvals(paths: &Paths) -> Vec<ApprovalRequest> {
 /// The notebook, with its file and the events on their way.
 struct EventDispatcher {
     file: PathBuf,
-    book: EventQueue,
+    queue: EventQueue,
     /// The content that the file has, or gets now.
     saved: Vec<u8>,
     /// Before this time it is not written again.
@@ -170,7 +170,7 @@ impl EventDispatcher {
         let events = EventQueue::load(&file, scope);
         let (saving, sending) = (JoinSet::new(), JoinSet::new());
         let (saved, save_at) = (Vec::new(), Moment::default());
-        Self { file, book: events, saved, save_at, saving, sending, retries }
+        Self { file, queue: events, saved, save_at, saving, sending, retries }
     }
 
     /// Finds new events, saves them, and begins to send what is due.
@@ -182,14 +182,14 @@ impl EventDispatcher {
         outage: Option<&Outage>,
     ) {
         let now = Moment::now();
-        self.book.add_changes(local, view, waiting, outage, now);
-        let text = serde_json::to_vec(&self.book).unwrap_or_default();
+        self.queue.add_changes(local, view, waiting, outage, now);
+        let text = serde_json::to_vec(&self.queue).unwrap_or_default();
         if self.saving.is_empty() && self.saved != text && self.save_at <= now {
             self.saved.clone_from(&text);
             let file = self.file.clone();
             self.saving.spawn_blocking(move || files::write(&file, &text, 0o600));
         }
-        for (destination, event) in self.book.due(now) {
+        for (destination, event) in self.queue.due(now) {
             let hooks = local.hooks.clone();
             self.sending.spawn(async move {
                 let id = event.id.clone();
@@ -218,7 +218,7 @@ impl EventDispatcher {
                     Ok(()) => self.retries.succeeded(what),
                     Err(error) => self.retries.failed(what, error, "correct it, then run matriarchctl reload"),
                 }
-                self.book.note_attempt(destination, &id, done, Moment::now());
+                self.queue.note_attempt(destination, &id, done, Moment::now());
             }
             else => std::future::pending().await,
         }

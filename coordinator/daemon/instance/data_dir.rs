@@ -36,7 +36,7 @@ pub struct DataDirReading {
     /// `pg_control` exists.
     pub control: bool,
     /// If a server is running, it is shutting down and waits only for standbys.
-    pub lingers: bool,
+    pub waits_for_standbys: bool,
     /// If a server is running, it is starting.
     pub starting: bool,
     /// `standby.signal` exists.
@@ -50,7 +50,7 @@ pub struct DataDirReading {
     /// The marker file of a bootstrap.
     pub bootstrap: Option<UnfinishedMark>,
     /// The marker file of a deletion under a running primary.
-    pub vanished: Option<UnfinishedMark>,
+    pub deletion_mark: Option<UnfinishedMark>,
     /// `PG_VERSION` exists.
     pub version: bool,
     /// A socket or named pipe in the directory.
@@ -153,7 +153,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         identity: data_dir::identity(&paths.data_dir).ok(),
         head: controldata::head(&paths.data_dir),
         control: paths.data_dir.join("global/pg_control").exists(),
-        lingers: progress::waits_for_standbys(paths),
+        waits_for_standbys: progress::waits_for_standbys(paths),
         starting: PidFile::read(&paths.pid_file()).is_some_and(|file| file.status == "starting"),
         standby_signal: paths.standby_signal().exists(),
         recovery_signal: paths.recovery_signal().exists() && !paths.standby_signal().exists(),
@@ -161,7 +161,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         rewind,
         bootstrap,
         // An unreadable marker is ignored here, because it is no reason to stop a healthy primary.
-        vanished: UnfinishedWork::Vanished.read(paths).ok().flatten(),
+        deletion_mark: UnfinishedWork::Vanished.read(paths).ok().flatten(),
         version: paths.data_dir.join("PG_VERSION").exists(),
         special_file: paths::special_file(&paths.data_dir),
         free_space: FreeSpace::refresh(paths, before),

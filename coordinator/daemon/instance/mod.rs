@@ -127,7 +127,8 @@ impl Instance {
         // If the server answers, the data directory is read less often.
         self.disk.refresh(&settings.paths, self.status.is_none()).await;
         let silent = self.postmaster.is_some() && self.status.is_none();
-        let waits_for_standbys = silent && self.disk.last_result().is_some_and(|found| found.lingers);
+        let waits_for_standbys =
+            silent && self.disk.last_result().is_some_and(|found| found.waits_for_standbys);
         self.ending.lingering = waits_for_standbys.then(|| self.ending.lingering.unwrap_or(Moment::now()));
         if self.postmaster.is_none() && self.control.is_none() {
             self.read_control(settings).await;

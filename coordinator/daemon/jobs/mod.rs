@@ -52,7 +52,7 @@ pub struct JobContext {
     /// Channel for the progress of a clone.
     pub progress: watch::Sender<CloneProgress>,
     /// True if the last promotion of this server failed.
-    pub unpromoted: bool,
+    pub has_promotion_failed: bool,
     /// The PgBouncers in front of the cluster.
     pub pgbouncers: PgBouncers,
     /// True if an operator asked for this stop or restart, so it may be refused.

@@ -30,7 +30,7 @@ pub struct PurgeOrder {
     /// Device and inode of its data at the time of the decision.
     pub identity: Option<(u64, u64)>,
     /// The person or the rule that allows the deletion.
-    pub leave: PurgeAuthorization,
+    pub authorization: PurgeAuthorization,
     /// Who asked for it, for the audit log.
     pub who: String,
     /// The reason.
@@ -60,7 +60,7 @@ pub async fn purge(context: &JobContext, order: PurgeOrder) -> anyhow::Result<u6
     let work = async {
         let folder = folder(context, &order.entry)?;
         let act = audit_event(context, &folder, order.who, order.why);
-        let mut request = permit_request(context, folder, order.identity, order.leave).await?;
+        let mut request = permit_request(context, folder, order.identity, order.authorization).await?;
         request.cluster_lock = Some(cluster_lock.clone());
         let paths = context.settings.paths.clone();
         let act = AuditEvent { evidence: format!("{request:?}"), ..act };
@@ -139,7 +139,7 @@ async fn permit_request(
         cluster_lock: None,
         protected: approvals::is_protected(&settings.paths, own.deletion_protection),
         paused: settings.cluster.pause,
-        leave: authorization,
+        authorization: authorization,
     })
 }
 

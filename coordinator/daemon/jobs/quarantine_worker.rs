@@ -290,7 +290,7 @@ async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -
     let order = PurgeOrder {
         entry: entry.to_owned(),
         identity: data_dir::identity(&data).ok(),
-        leave: PurgeAuthorization::Age { kept: None, retention },
+        authorization: PurgeAuthorization::Age { kept: None, retention },
         who: "matriarch".to_owned(),
         why: why.to_owned(),
     };

@@ -225,6 +225,7 @@ async fn prove_lease_and_arm_fencer(context: &JobContext, epoch: Epoch) -> anyho
         context.lease.flags.set_postmaster(postmaster);
     }
     context.lease.flags.arm_confirmed(&context.settings.paths).await?;
+    // The fencer may have told a standby that Postgres has ended. That is not true any more.
     context.lease.revoke_fencer_answers().await?;
     ensure!(context.lease.leads_in(epoch), "the lease was lost before the fencer was armed");
     Ok(())
@@ -273,7 +274,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
         settings.postgres.pg_ctl_timeout,
     )
     .await?;
-    if context.unpromoted {
+    if context.has_promotion_failed {
         archive::reject_damaged_wal(context, postmaster).await?;
     }
     let skipped = promotion_archive::skip_if_unneeded(context, above).await;

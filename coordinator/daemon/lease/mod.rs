@@ -2,10 +2,10 @@
 //! slow main loop cannot delay a renewal or the kill. The main loop decides who should lead.
 
 pub(crate) mod fencer;
-pub(crate) mod flags;
+pub(crate) mod hard_deadline;
 mod renew;
 
-pub use flags::LeaseFlags;
+pub use hard_deadline::LeaseFlags;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -140,7 +140,12 @@ impl LeaseHandle {
                         let (grace, given) = watch::channel(settings.ttl);
                         let mut tasks = tokio::task::JoinSet::new();
                         let paths = settings.paths.clone();
-                        tasks.spawn(flags::enforce(Arc::clone(&publish), Arc::clone(&seen), paths, given));
+                        tasks.spawn(hard_deadline::enforce(
+                            Arc::clone(&publish),
+                            Arc::clone(&seen),
+                            paths,
+                            given,
+                        ));
                         let launch = settings.fencer.clone();
                         tasks.spawn(supervise(Arc::clone(&seen), Arc::clone(&publish), launch));
                         tasks.spawn(renew::Renewer::new(settings, publish, seen, grace).run(inbox));

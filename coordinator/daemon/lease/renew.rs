@@ -1,5 +1,5 @@
 //! Takes, renews and releases the leader lease in the store. All requests have a time limit. The
-//! hard deadline is enforced by another task (`deadline`).
+//! hard deadline is enforced by another task (`hard_deadline::enforce`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,7 +172,7 @@ impl Renewer {
         };
         let sent = dcs.renew(session, leadership).await?;
         if self.failures == 0 {
-            self.due = sent.in_step(session.renewal_interval());
+            self.due = sent.add_aligned(session.renewal_interval());
         }
         self.extend(session.ttl(), sent);
         Ok(())

@@ -279,8 +279,8 @@ fn needs_a_person(because: &Reason) -> bool {
         because,
         Reason::CannotStart(_)
             | Reason::UnreadableData(_)
-            | Reason::Mend(_)
-            | Reason::KeptOut(_)
+            | Reason::RepairControlFile(_)
+            | Reason::LoginRefusedOnStandby(_)
             | Reason::NotTakenOver(_)
             | Reason::CannotRejoin(_)
             | Reason::RejoinFailed(_)
@@ -289,16 +289,16 @@ fn needs_a_person(because: &Reason) -> bool {
             | Reason::RestoredBackupWaits(_)
             | Reason::MayNotBootstrap
             | Reason::DataElsewhere(_)
-            | Reason::NothingToOffer
+            | Reason::NoLeaderAndNoData
             | Reason::OldKey(_)
             | Reason::RecordsLost
             | Reason::StoreAwayStepDown
             | Reason::NoSynchronousStandby
-            | Reason::NotAdmitted { .. }
+            | Reason::ClosedToClients { .. }
             | Reason::HandOverImpossible(_)
             | Reason::PrimarySilent
             | Reason::PostmasterFrozen
-            | Reason::Withheld(_)
+            | Reason::UnsafeToLead(_)
             | Reason::Declined(_)
             | Reason::PausedDown
     )

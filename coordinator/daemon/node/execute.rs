@@ -204,7 +204,7 @@ impl Node {
             session: self.postgres.instance.session(),
             directory: self.postgres.instance.disk().last_result().and_then(|found| found.identity),
             progress: self.jobs.progress_sender(),
-            unpromoted: self
+            has_promotion_failed: self
                 .decisions
                 .memory
                 .last_failure(|task| matches!(task, Task::Promote { .. }))
@@ -318,7 +318,7 @@ impl Node {
         let followed = replication::follow(&settings.paths, &conf, &postmaster, settings.version).await?;
         self.postgres.instance.set_upstream(upstream.cloned());
         if let Some(detach_request) = &mut self.members.peers.detach_request {
-            detach_request.turned = upstream.is_none().then(Moment::now);
+            detach_request.detached_at = upstream.is_none().then(Moment::now);
         }
         if followed == UpstreamChange::NeedsRestart {
             self.begin(Task::Restart {

@@ -368,6 +368,7 @@ impl Node {
             None => {}
         }
         self.answer_restart(&done);
-        self.jobs.outcome = Some(JobOutcome { task: done.task, at: Moment::now(), failure, kept });
+        self.jobs.outcome =
+            Some(JobOutcome { task: done.task, at: Moment::now(), failure, stop_refused: kept });
     }
 }

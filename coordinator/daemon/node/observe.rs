@@ -67,7 +67,8 @@ impl Node {
                 released: lease.released,
                 failover_due,
                 restored: None,
-            }, // Must be read after the lease, see `Failsafe::observation`.
+            },
+            // Must be read after the lease, see `Failsafe::observation`.
             failsafe: self.failsafe.observation(),
             sync: self.store.sync_writes,
             lease: lease.held,
@@ -214,7 +215,7 @@ impl Node {
         let found = self.postgres.instance.disk().last_result()?;
         let whole = found.version && found.head.is_some();
         let back = whole && self.postgres.instance.process() == ProcessState::Gone;
-        found.vanished.as_ref().filter(|_| !back).map(|mark| mark.what.clone())
+        found.deletion_mark.as_ref().filter(|_| !back).map(|mark| mark.what.clone())
     }
 
     fn observe_postgres(&mut self) -> coordinator::Postgres {
@@ -235,7 +236,7 @@ impl Node {
             silent_since: self.postgres.instance.silent_since(),
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
-            lingers: self.postgres.instance.waits_for_standbys(),
+            waits_for_standbys: self.postgres.instance.waits_for_standbys(),
             crashed: self.postgres.instance.crashed_at(),
             down: self.postgres.instance.down_since(),
             // `observe` sets it, because `note_role` may still clear it.
@@ -359,8 +360,8 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
             .filter_map(|sender| sender_of(sender, server_status, commit))
             .collect(),
         standby_names: server_status.standby_names.clone(),
-        quiet: server_status.quiet,
-        closed: server_status.closed,
+        is_checkpointer_idle: server_status.quiet,
+        rejects_clients: server_status.closed,
         settings_too_low: false,
     }
 }

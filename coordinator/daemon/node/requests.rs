@@ -72,9 +72,9 @@ impl Node {
             RestCommand::DetachRequest { leader, epoch } => {
                 let turned =
                     self.members.peers.detach_request.as_ref().filter(|before| before.epoch == epoch);
-                let turned = turned.and_then(|before| before.turned);
+                let turned = turned.and_then(|before| before.detached_at);
                 self.members.peers.detach_request =
-                    Some(DetachRequest { leader, epoch, at: Moment::now(), turned });
+                    Some(DetachRequest { leader, epoch, at: Moment::now(), detached_at: turned });
                 CommandReply::text(200, "heard")
             }
             RestCommand::Backup { work, .. } if matches!(work.as_str(), "accept" | "undo") => {

@@ -41,8 +41,8 @@ impl Node {
             .filter(|detach_request| detach_request.is_pending(known, now, ttl));
         if let (Some(called), Some(server_status)) = (called, standby) {
             // An earlier observation may have been made between two WAL receivers.
-            let turned =
-                called.turned.is_some_and(|since| at > since) && server_status.standby.receiver.is_none();
+            let turned = called.detached_at.is_some_and(|since| at > since)
+                && server_status.standby.receiver.is_none();
             return if turned { called.epoch } else { Epoch(0) };
         }
         let (Some(key), Some(server_status)) = (&view.leader, standby) else { return Epoch(0) };

@@ -38,7 +38,7 @@ impl Node {
             .instance
             .check_interval(self.commits_wait())
             .min(self.config.settings.cluster.ttl / 2);
-        let server_status = self.wakeup.at.min(Moment::now().in_step(pulse));
+        let server_status = self.wakeup.at.min(Moment::now().add_aligned(pulse));
         self.lease.state.borrow().leading().map_or(server_status, |held| server_status.min(held.soft))
     }
 

@@ -11,7 +11,7 @@ use config::VersionFeature;
 use fencing::test_faults;
 use fencing::test_faults::Safety;
 
-use crate::postgres::{Conninfo, Paths, files, inherited, paths};
+use crate::postgres::{Conninfo, Paths, files, original_conf, paths};
 
 /// A configuration file could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -200,7 +200,7 @@ fn empty_recovery_targets() -> BTreeMap<String, String> {
 
 /// Fails if another running server uses these configuration files.
 pub fn check_unused(paths: &Paths) -> Result<(), ConfError> {
-    let Some(other) = inherited::other_server(paths) else { return Ok(()) };
+    let Some(other) = original_conf::other_server(paths) else { return Ok(()) };
     let why = format!(
         "a server runs in {} with these files: write another postgresql.config_dir, or postgresql.data_dir: {0} if that server is \
          meant",
@@ -235,7 +235,7 @@ pub fn write(paths: &Paths, conf: &Conf) -> Result<ChangedFiles, ConfError> {
             files::write(&base, b"", files::mode_of(&base, &paths.data_dir)).map_err(at(&base))?;
         }
     }
-    inherited::disable_foreign_paths(paths).map_err(at(&base))?;
+    original_conf::disable_foreign_paths(paths).map_err(at(&base))?;
     let mut written = ChangedFiles::default();
     let hba = paths.hba();
     if !conf.hba.is_empty() && !conf.parameters.contains_key("hba_file") {
@@ -484,7 +484,7 @@ fn saved(paths: &Paths) -> [(PathBuf, PathBuf); 4] {
 pub fn save_copies(paths: &Paths) -> Result<(), ConfError> {
     for (file, copy) in saved(paths) {
         let foreign = file == paths.base_conf() || (file == paths.conf() && !is_ours(&file));
-        let read = if foreign { inherited::with_includes(&file) } else { fs::read(&file) };
+        let read = if foreign { original_conf::with_includes(&file) } else { fs::read(&file) };
         let save = || match read {
             Ok(content) => {
                 files::replace_if_changed(&copy, &content, files::mode_for(&paths.data_dir)).map(drop)
@@ -544,7 +544,7 @@ pub fn restore_copies(paths: &Paths) -> Result<(), ConfError> {
     paths::make(paths, &BTreeMap::new());
     for (file, copy) in saved(paths) {
         let restore = || {
-            if file.exists() && !(copy.exists() && inherited::lacks_files(&file)) {
+            if file.exists() && !(copy.exists() && original_conf::lacks_files(&file)) {
                 return Ok(());
             }
             match fs::read(&copy) {

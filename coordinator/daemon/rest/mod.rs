@@ -2,9 +2,9 @@
 //! Postgres are sent to the node's loop.
 
 mod approvals;
-mod handover;
 pub(crate) mod member_secret;
 mod patch_config;
+mod switchover;
 
 #[cfg(test)]
 mod tests;

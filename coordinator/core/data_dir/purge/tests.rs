@@ -77,7 +77,7 @@ fn covered() -> PurgeEvidence {
         }),
         protected: false,
         paused: false,
-        leave: PurgeAuthorization::OnePerson,
+        authorization: PurgeAuthorization::OnePerson,
     }
 }
 
@@ -113,8 +113,11 @@ fn replicated_data_needs_one_person_and_unreplicated_data_two() {
     let unique = Err(PurgeObstacle::Unique { fork: Some(Lsn(500)) });
     assert_eq!(check_purge(&uncovered()), unique);
     let old = PurgeAuthorization::Age { kept: Some(Duration::MAX), retention: Duration::ZERO };
-    assert_eq!(check_purge(&PurgeEvidence { leave: old, ..uncovered() }), unique, "no age is enough");
-    assert_eq!(check_purge(&PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() }), Ok(()));
+    assert_eq!(check_purge(&PurgeEvidence { authorization: old, ..uncovered() }), unique, "no age is enough");
+    assert_eq!(
+        check_purge(&PurgeEvidence { authorization: PurgeAuthorization::TwoPeople, ..uncovered() }),
+        Ok(())
+    );
     // The end of its WAL is unknown, so other copies may lack some of it.
     let endless = held(|content| content.end = None);
     assert_eq!(required_approval(&endless), Ok(ApprovalLevel::TwoPerson));
@@ -131,12 +134,13 @@ fn replicated_data_needs_one_person_and_unreplicated_data_two() {
 #[test]
 fn a_known_age_allows_the_purge_of_replicated_data() {
     let day = Duration::from_secs(86400);
-    let aged =
-        |kept| check_purge(&with(|purge| purge.leave = PurgeAuthorization::Age { kept, retention: day }));
+    let aged = |kept| {
+        check_purge(&with(|purge| purge.authorization = PurgeAuthorization::Age { kept, retention: day }))
+    };
     assert_eq!(aged(Some(day)), Ok(()));
     assert_eq!(aged(Some(day - Duration::from_secs(1))), Err(PurgeObstacle::Young));
     assert_eq!(aged(None), Err(PurgeObstacle::Young));
-    let paused = |leave| check_purge(&with(|purge| (purge.paused, purge.leave) = (true, leave)));
+    let paused = |leave| check_purge(&with(|purge| (purge.paused, purge.authorization) = (true, leave)));
     assert_eq!(
         paused(PurgeAuthorization::Age { kept: Some(day), retention: day }),
         Err(RemovalRefusal::Paused.into())
@@ -185,7 +189,7 @@ fn the_directory_stays_if_one_check_fails() {
         ),
     ];
     for (purge, obstacle) in cases {
-        let agreed = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..purge };
+        let agreed = PurgeEvidence { authorization: PurgeAuthorization::TwoPeople, ..purge };
         assert_eq!(check_purge(&agreed), Err(obstacle.clone()));
         let told = obstacle.to_string();
         assert!(told.starts_with("the entry stays in the quarantine: ") && told.contains("; "), "{told}");
@@ -200,7 +204,7 @@ fn turn_of(holder: &str) -> PurgeObstacle {
 #[test]
 fn copies_must_contain_the_common_history() {
     let behind = |flushed| {
-        let mut purge = PurgeEvidence { leave: PurgeAuthorization::TwoPeople, ..uncovered() };
+        let mut purge = PurgeEvidence { authorization: PurgeAuthorization::TwoPeople, ..uncovered() };
         for member in &mut purge.members {
             (member.timeline, member.flushed) = (Timeline(1), Lsn(flushed));
         }

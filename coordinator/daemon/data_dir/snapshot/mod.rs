@@ -2,8 +2,8 @@
 //! first driver that works here is used. Snapshots are stored in the quarantine. Those of the
 //! operator's command have a reference there.
 
-mod elsewhere;
-mod inside;
+mod btrfs_reflink;
+mod by_command;
 
 use std::fs;
 use std::io;
@@ -181,17 +181,17 @@ impl SnapshotDriver {
             anyhow::bail!("the quarantine lies within the data directory");
         }
         match self {
-            Self::Command => elsewhere::probe(subject.command.as_deref(), data).await,
-            Self::Subvolume => inside::probe(data, &subject.quarantine).await,
-            Self::Reflink => inside::probe_reflink(data, &subject.quarantine).await,
+            Self::Command => by_command::probe(subject.command.as_deref(), data).await,
+            Self::Subvolume => btrfs_reflink::probe(data, &subject.quarantine).await,
+            Self::Reflink => btrfs_reflink::probe_reflink(data, &subject.quarantine).await,
         }
     }
 
     /// Takes a snapshot. Returns its entry in the quarantine.
     async fn take(self, subject: &SnapshotSource, saved_wal: &WalBackup) -> anyhow::Result<PathBuf> {
         match self {
-            Self::Subvolume => inside::take(subject).await,
-            Self::Reflink => inside::take_reflink(subject).await,
+            Self::Subvolume => btrfs_reflink::take(subject).await,
+            Self::Reflink => btrfs_reflink::take_reflink(subject).await,
             Self::Command => take_elsewhere(subject, saved_wal).await,
         }
     }
@@ -210,7 +210,7 @@ async fn take_elsewhere(subject: &SnapshotSource, saved_wal: &WalBackup) -> anyh
         DataDirSnapshot { driver: SnapshotDriver::Command, name: Some(name.clone()), command, taken: false };
     let (of, noted) = (entry.clone(), begun.clone());
     run_blocking(move || note(&of, Some(noted)).map_err(io::Error::other)).await?;
-    let taken = elsewhere::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
+    let taken = by_command::take(subject.command.as_deref(), &subject.paths.data_dir, &name).await;
     let of = entry.clone();
     if let Err(error) = taken {
         // If this fails, the next attempt or the deletion of the entry removes it.
@@ -249,7 +249,7 @@ impl DataDirSnapshot {
     pub(super) fn release(&self) -> Result<(), DataDirError> {
         let Some(name) = &self.name else { return Ok(()) };
         let freed = tokio::runtime::Handle::try_current().map_err(io::Error::other).and_then(|runtime| {
-            let freed = runtime.block_on(elsewhere::free(self.command.as_deref(), name));
+            let freed = runtime.block_on(by_command::free(self.command.as_deref(), name));
             freed.map_err(|error| io::Error::other(format!("{error:#}")))
         });
         freed.map_err(files("freeing the snapshot", name))

@@ -46,7 +46,7 @@ struct FencerClientState {
     wanted: Option<Arc<DataDirIdentity>>,
     /// True if the connected fencer received our current order. Before that, it may still be armed
     /// by a previous daemon.
-    told: bool,
+    has_sent_command: bool,
     latest: Option<Deadline>,
     /// Number of the last order that shortened a deadline. The fencer answers it even if a previous
     /// daemon armed it.
@@ -93,7 +93,7 @@ impl FencerClient {
     pub fn update(&self, afresh: bool, wanted: impl FnOnce() -> Option<Arc<DataDirIdentity>>) -> u64 {
         let mut state = self.state();
         let wanted = wanted();
-        if afresh || !state.told || wanted.is_some() != state.wanted.is_some() {
+        if afresh || !state.has_sent_command || wanted.is_some() != state.wanted.is_some() {
             state.wanted = wanted;
             state.number += 1;
             state.send_command();
@@ -105,7 +105,7 @@ impl FencerClient {
     /// Returns true if a previous daemon armed the fencer and this one has sent no order yet. A
     /// promotion that the previous daemon started may still finish.
     pub fn is_inherited(&self) -> bool {
-        let told = self.state().told;
+        let told = self.state().has_sent_command;
         !told && self.reports.borrow().is_some_and(|report| report.armed && report.until > Moment::now())
     }
 
@@ -260,7 +260,7 @@ impl FencerClient {
         let mut state = self.state();
         self.reports.send_replace(Some(report));
         state.link = Some(link);
-        state.told = false;
+        state.has_sent_command = false;
         state.send(&state.command(), false);
         state.send_rest_port();
         state.send_firewall();
@@ -278,12 +278,12 @@ impl FencerClient {
     /// Returns true if the fencer has not answered the last order yet.
     fn awaits_answer(&self, last: &FencerReport) -> bool {
         let state = self.state();
-        last.number < if state.told { state.number } else { state.bounded }
+        last.number < if state.has_sent_command { state.number } else { state.bounded }
     }
 
     fn disconnect(&self) {
         let mut state = self.state();
-        (state.link, state.told, state.bounded) = (None, false, 0);
+        (state.link, state.has_sent_command, state.bounded) = (None, false, 0);
         state.remote.note_fencer_lost();
         self.reports.send_replace(None);
     }
@@ -296,7 +296,7 @@ impl FencerClient {
 impl FencerClientState {
     /// Sends the current order.
     fn send_command(&mut self) {
-        (self.told, self.remote.current) = (self.link.is_some(), None);
+        (self.has_sent_command, self.remote.current) = (self.link.is_some(), None);
         match self.wanted.clone() {
             Some(data_dir) => self.send(&self.arm_command(&data_dir), true),
             None => self.send(&FencerCommand::Disarm { number: self.number }, false),

@@ -50,7 +50,7 @@ impl Failsafe {
     pub fn observation(&self) -> FailsafeState {
         FailsafeState {
             unconfirmed: self.record.unconfirmed.clone(),
-            leaves: self.leaves.known.clone(),
+            answers: self.leaves.known.clone(),
             votes: self.votes.known.clone(),
             promise: self.promises.valid_promise(),
             slots: self.promises.slots(),
@@ -375,14 +375,14 @@ impl FailsafeCalls {
         }
         let (given, at) =
             before.map_or((None, None), |promise_answer| (promise_answer.given, promise_answer.at));
-        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.said.clone());
+        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
         let Some(url) = url else {
             let reply = FailsafeReply::Refused("it has published no api_url".to_owned());
             self.known
-                .insert(name.clone(), FailsafeAnswer { asked: sent, open: false, said: reply, given, at });
+                .insert(name.clone(), FailsafeAnswer { asked: sent, open: false, reply: reply, given, at });
             return;
         };
-        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, said: reply, given, at });
+        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply: reply, given, at });
         self.asked_at.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
         self.revision = held.revision;
@@ -408,9 +408,9 @@ impl FailsafeCalls {
             return;
         }
         let given = before.and_then(|promise_answer| promise_answer.given);
-        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.said.clone());
+        let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
         self.known
-            .insert(me.clone(), FailsafeAnswer { asked: sent, open: true, said: reply, given, at: None });
+            .insert(me.clone(), FailsafeAnswer { asked: sent, open: true, reply: reply, given, at: None });
         let me = me.clone();
         self.open.spawn(async move {
             let reply = match vote.await {
@@ -456,7 +456,7 @@ impl FailsafeCalls {
                         promise_answer.given = Some(asked);
                     }
                     promise_answer.at = reply.at.or(promise_answer.at);
-                    (promise_answer.said, promise_answer.open) = (reply.log_limit, false);
+                    (promise_answer.reply, promise_answer.open) = (reply.log_limit, false);
                 }
             }
             Some(Ok(_)) => {}

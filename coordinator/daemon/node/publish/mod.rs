@@ -440,7 +440,7 @@ impl Node {
 /// Why this node must not become leader. Other members read this before a switchover.
 fn leader_obstacles(obstacles: &BTreeMap<NodeName, Option<Obstacle>>, me: &NodeName) -> String {
     match obstacles.get(me) {
-        Some(Some(Obstacle::Withheld(why))) => why.clone(),
+        Some(Some(Obstacle::UnsafeToLead(why))) => why.clone(),
         _ => String::new(),
     }
 }

@@ -369,7 +369,7 @@ fn a_frozen_server_is_killed_at_once() {
 fn a_writable_server_does_not_outlive_its_lease() {
     use std::sync::Arc;
 
-    use crate::lease::{LeaseFlags, LeaseState, flags};
+    use crate::lease::{LeaseFlags, LeaseState, hard_deadline};
     real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
         drop(session);
@@ -379,7 +379,7 @@ fn a_writable_server_does_not_outlive_its_lease() {
         let (_grace, given) = tokio::sync::watch::channel(Duration::from_millis(300));
         let mut enforcing = tokio::task::JoinSet::new();
         let paths = node.paths.clone();
-        enforcing.spawn(flags::enforce(Arc::clone(&state), Arc::clone(&flags), paths, given));
+        enforcing.spawn(hard_deadline::enforce(Arc::clone(&state), Arc::clone(&flags), paths, given));
         let held = |left: Duration| coordinator::HeldLease {
             epoch: dcs::Epoch(1),
             revision: dcs::Revision(1),

@@ -24,7 +24,7 @@ pub(crate) struct EtcdWatch {
     pool: Arc<EndpointPool>,
     endpoint: Arc<EtcdEndpoint>,
     stream: WatchStream,
-    doubts: watch::Receiver<u64>,
+    server_changes: watch::Receiver<u64>,
     /// Deadline of the check that is running.
     due: Option<Moment>,
 }
@@ -54,7 +54,7 @@ impl EtcdWatch {
                         pool: Arc::clone(pool),
                         endpoint,
                         stream,
-                        doubts: server_changes,
+                        server_changes: server_changes,
                         due: None,
                     });
                 }
@@ -75,14 +75,14 @@ impl EtcdWatch {
             }
             // A fixed deadline, because new checks must not extend it.
             let now = Moment::now();
-            let wait = now.until(self.due.unwrap_or(now.in_step(PROBE_INTERVAL)));
+            let wait = now.until(self.due.unwrap_or(now.add_aligned(PROBE_INTERVAL)));
             tokio::select! {
                 biased;
                 message = self.stream.message() => {
                     self.due = None;
                     return self.read(message);
                 }
-                _ = self.doubts.changed() => self.probe().await?,
+                _ = self.server_changes.changed() => self.probe().await?,
                 () = tokio::time::sleep(wait) => {
                     if self.due.is_some() {
                         self.pool.next_server(&self.endpoint, true);

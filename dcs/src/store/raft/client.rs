@@ -255,8 +255,8 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::*;
+    use crate::store::raft::access_tests::settings;
     use crate::store::raft::command::RaftAction;
-    use crate::store::raft::request_access::settings;
 
     /// Accepts one connection, as a member does.
     async fn accept(listener: &TcpListener, security: &Security) -> RaftConnection {

@@ -35,13 +35,13 @@ mod unauthenticated;
 mod watch;
 
 #[cfg(test)]
+mod access_tests;
+#[cfg(test)]
 mod damaged_log_tests;
 #[cfg(test)]
 mod fuzz_tests;
 #[cfg(test)]
 mod one_member;
-#[cfg(test)]
-mod request_access;
 
 use std::time::Duration;
 

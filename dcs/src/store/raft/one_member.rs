@@ -9,10 +9,10 @@ use config::Address;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use tokio::sync::mpsc;
 
+use crate::store::raft::access_tests::settings;
 use crate::store::raft::log::{LogError, MemberIdentity, RaftLog};
 use crate::store::raft::node::{RaftNode, RaftNodeError};
 use crate::store::raft::request::Introduction;
-use crate::store::raft::request_access::settings;
 use crate::store::raft::security::Security;
 use crate::store::raft::state_machine::StateMachine;
 use crate::store::raft::ticks::Timing;

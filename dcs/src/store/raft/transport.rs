@@ -326,7 +326,7 @@ mod tests {
     use config::Address;
 
     use super::*;
-    use crate::store::raft::request_access::settings;
+    use crate::store::raft::access_tests::settings;
 
     #[test]
     fn a_new_member_can_answer_each_leader() {
