@@ -1,13 +1,13 @@
 #!/bin/bash
 # pgbackrest verify says "status: ok" and ends with 0, although a WAL segment after the last backup is
-# missing in the archive. No restore from that backup passes this segment.
+# missing in the archive. No restore from that backup passes this segment. It says the same if the newest
+# backup has lost its manifest, or its whole folder, while the catalogue still lists it.
 #
-# Seen with pgBackRest 2.45 (Debian 12) and Postgres 15. It checks the files that are there, and the
-# segments that a backup needs to become consistent.
+# Seen with pgBackRest 2.45 (Debian 12) and Postgres 15. It checks only the files that are there.
 #
 # For you: a good result of verify does not prove that you can restore to the present. Compare the names
 # of the archived segments, or restore as a test. matriarch does both
-# (coordinator/daemon/backup/archive_gaps.rs and drill.rs).
+# (coordinator/daemon/backup/archive_gaps.rs, verify_report.rs and drill.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 finish() {
@@ -46,7 +46,19 @@ done
 
 rm repository/archive/shop/*/*/"${segments[2]}"-* || exit 2
 echo "The archive has ${segments[1]} and ${segments[3]}, but not ${segments[2]}."
-said=$("${as[@]}" pgbackrest verify --output=text --verbose 2>&1)
-code=$?
-echo "verify ended with $code and said:" "$said"
-[ $code = 0 ] && [[ $said == *"status: ok"* ]]
+passes() {
+    said=$("${as[@]}" pgbackrest verify --output=text --verbose 2>&1)
+    code=$?
+    echo "verify ended with $code and said:" "$said"
+    [ $code = 0 ] && [[ $said == *"status: ok"* ]]
+}
+passes || exit 1
+
+"${as[@]}" pgbackrest backup --type=full || exit 2
+newest=$(readlink -f repository/backup/shop/latest)
+rm "$newest"/backup.manifest*
+echo "The backup ${newest##*/} has no manifest."
+passes || exit 1
+rm -r "$newest"
+echo "It has no folder, and the catalogue lists it:" "$("${as[@]}" pgbackrest info | grep -F "${newest##*/}")"
+passes

@@ -363,7 +363,7 @@ pub struct HaproxyArgs {
     #[arg(long, default_value = "*", value_name = "ADDRESS")]
     pub listen: String,
     /// Port that leads to the primary
-    #[arg(long, default_value_t = 5000, value_name = "PORT")]
+    #[arg(long, default_value_t = 5000, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub write: u16,
     /// Port for reads, and the health check that selects its servers, such as
     /// '5002=/replica?lag=10MB&tag_site=east'; can be given several times

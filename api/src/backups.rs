@@ -46,7 +46,7 @@ const DRILL_LATE: u64 = 12 * 3600;
 pub const NOT_SET_UP: &str = "there are no backups: set backup.repository with matriarchctl edit-config";
 
 /// What to do after a verification has found a damage.
-pub const AFTER_DAMAGE: &str = "make a new backup (matriarchctl backup run), repair or expire the damaged one, and run matriarchctl backup verify";
+pub const AFTER_DAMAGE: &str = "make a new backup (matriarchctl backup run), repair or expire each backup that is named, and run matriarchctl backup verify";
 
 impl BackupCatalog {
     /// Says what the last verification has found, if anything.
@@ -115,6 +115,9 @@ pub struct BackupEntry {
     /// The timeline on which it ended.
     #[serde(default)]
     pub timeline: u32,
+    /// The LSN at which it began, as a number; 0 if the tool does not tell it.
+    #[serde(default)]
+    pub start_lsn: u64,
     /// The LSN at which it ended, as a number.
     #[serde(default)]
     pub lsn: u64,
@@ -190,18 +193,22 @@ impl BackupVerification {
     }
 }
 
-/// A WAL segment that the archive lacks. No restore passes it.
+/// A WAL segment that is missing or damaged in the archive. No restore passes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveGap {
-    /// The first missing segment after that backup.
+    /// The first such segment after that backup.
     pub segment: String,
     /// The last backup before it.
     pub after: String,
+    /// True if the archive has a damaged file of this name.
+    #[serde(default)]
+    pub is_damaged: bool,
 }
 
 impl std::fmt::Display for ArchiveGap {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the WAL segment {} is missing in the archive, and no restore passes it", self.segment)
+        let state = if self.is_damaged { "damaged" } else { "missing" };
+        write!(f, "the WAL segment {} is {state} in the archive, and no restore passes it", self.segment)
     }
 }
 

@@ -123,7 +123,11 @@ pub fn read(path: &Path) -> Result<Vec<Recording>, RecordingError> {
     let mut any = false;
     for file in files.iter().filter(|file| file.is_file()) {
         any = true;
-        found.extend(read_file(file)?);
+        match read_file(file) {
+            // After an upgrade, the older file is from the version before.
+            Err(RecordingError::Format { .. }) if file.ends_with(OLD) && path.join(NEW).is_file() => {}
+            read => found.extend(read?),
+        }
     }
     if any { Ok(found) } else { Err(RecordingError::Nothing { dir: path.to_owned() }) }
 }
@@ -202,7 +206,7 @@ mod tests {
     use super::*;
 
     const HEADER: &str =
-        "{\"matriarch_decisions\":2,\"version\":\"0.1.0\",\"scope\":\"demo\",\"name\":\"n1\"}\n";
+        "{\"matriarch_decisions\":3,\"version\":\"0.1.0\",\"scope\":\"demo\",\"name\":\"n1\"}\n";
 
     fn entry(second: u32) -> DecisionSummary {
         let at = format!("2026-11-21T02:00:{second:02}+00:00");
@@ -243,6 +247,8 @@ mod tests {
             .map(|decision| decision.1)
             .collect();
         assert_eq!(decisions, [entry(1), entry(2)]);
+        std::fs::write(dir.path().join(OLD), HEADER.replace(":3,", ":2,")).unwrap();
+        assert_eq!(read(dir.path()).unwrap().len(), 1, "a file from before an upgrade is left out");
     }
 
     #[test]
@@ -250,10 +256,10 @@ mod tests {
         assert!(matches!(read(Path::new("/nowhere")), Err(RecordingError::Unreadable { .. })));
         let (_dir, path) = file("name: n1\nscope: demo\n");
         assert!(matches!(read(&path), Err(RecordingError::Foreign { .. })));
-        let (_dir, path) = file(&HEADER.replace(":2,", ":7,").replace("0.1.0", "3.2.1"));
+        let (_dir, path) = file(&HEADER.replace(":3,", ":7,").replace("0.1.0", "3.2.1"));
         let error = read(&path).unwrap_err().to_string();
         assert!(
-            error.contains("format 7, written by matriarch 3.2.1; this program reads format 2"),
+            error.contains("format 7, written by matriarch 3.2.1; this program reads format 3"),
             "{error}"
         );
         let (_dir, path) = file(&HEADER[..20]);

@@ -326,6 +326,7 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
             ("start", "integer", "When it began."),
             ("stop", "integer", "When it ended. One can restore to later times."),
             ("timeline", "integer", "The timeline on which it ended."),
+            ("start_lsn", "integer", "The LSN at which it began; 0 if it is not known."),
             ("lsn", "integer", "The LSN at which it ended."),
             ("size", "integer", "The size of the database, in bytes."),
             ("stored", "integer", "The size in the repository, in bytes."),
@@ -347,7 +348,11 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
         &[
             ("at", "integer", "When it ended."),
             ("problems", "[string]", "Damaged files and missing segments."),
-            ("gaps", "[object]", "Each missing WAL segment (segment), and the backup before it (after)."),
+            (
+                "gaps",
+                "[object]",
+                "Each missing or damaged WAL segment (segment, is_damaged), and the backup before it (after).",
+            ),
         ],
     ),
     (

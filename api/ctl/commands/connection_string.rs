@@ -176,6 +176,7 @@ pub async fn connection_string(access: &ClusterAccess, wanted: &ConnectionString
     if hosts.is_empty() {
         bail!("no member of {} has published the address of its Postgres yet", access.cluster());
     }
+    super::list::warn_about_missing_members(access, &seen.member_list).await;
     let target = ConnectionTarget { hosts: &hosts, user: wanted.username.as_deref(), dbname: &wanted.dbname };
     let text = target.write(wanted.driver);
     report::result(|| text.clone().into(), &text)?;

@@ -11,6 +11,7 @@ use crate::cli::HaproxyArgs;
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{self, ListedMember};
 use crate::cluster::settings::CtlSettings;
+use crate::commands::list;
 use crate::output::prompt::note;
 use crate::output::report;
 
@@ -51,7 +52,22 @@ impl FromStr for HaproxyListener {
         if check.contains(|c: char| c.is_whitespace() || "\"'\\#".contains(c)) {
             return Err(format!("{check:?} must have no spaces and no quotes: write them as %20 and so on"));
         }
+        check.split_once('?').iter().flat_map(|(_, query)| query.split('&')).try_for_each(check_parameter)?;
         Ok(Self { port, check: check.to_owned() })
+    }
+}
+
+/// Refuses a parameter that a health check would ignore, because the group would then have all replicas.
+fn check_parameter(parameter: &str) -> Result<(), String> {
+    match parameter.split_once('=').unwrap_or((parameter, "")) {
+        ("lag", size) if config::quantity::in_unit(&size.replace("%20", " "), "B").is_none() => {
+            Err(format!("{size:?} is no size: write it as in lag=10MB"))
+        }
+        ("lag" | "mode" | "replication_state", _) => Ok(()),
+        (name, _) if name.starts_with("tag_") => Ok(()),
+        (name, _) => {
+            Err(format!("a health check ignores {name:?}: take lag, tag_NAME, replication_state or mode"))
+        }
     }
 }
 
@@ -118,6 +134,9 @@ pub async fn haproxy(
 ) -> anyhow::Result<()> {
     let seen = access.read_state().await?;
     ensure!(!seen.member_list.members.is_empty(), "cluster {} has no members", access.cluster());
+    let has_port = wanted.listen.contains(':') && wanted.listen.parse::<std::net::Ipv6Addr>().is_err();
+    ensure!(!has_port, "--listen takes an address without a port: give the ports with --write and --read");
+    list::warn_about_missing_members(access, &seen.member_list).await;
     let servers: Vec<HaproxyServer> =
         seen.member_list.members.iter().map(HaproxyServer::new).collect::<Result<_, _>>()?;
     let authority = wanted.ca_file.as_deref().or(settings.client.tls.cacert.as_deref());
@@ -129,6 +148,11 @@ pub async fn haproxy(
         text += &tls(authority, wanted.cert.as_deref());
         if authority.is_none() {
             note("HAProxy will not check the members' certificates: name their authority with --ca-file");
+        }
+        if wanted.cert.is_none() && settings.client.tls.certfile.is_some() {
+            note(
+                "if restapi.verify_client is required, HAProxy needs a certificate too: name it with --cert",
+            );
         }
     }
     let writes = HaproxyListener { port: wanted.write, check: "/primary".to_owned() };
@@ -167,6 +191,8 @@ mod tests {
             ("0=/replica", "is not PORT=CHECK"),
             ("5002=/replika", "is no health check: take one of /, /primary"),
             ("5002=/replica?tag_site=new york", "no spaces"),
+            ("5002=/replica?lag=banana", "is no size"),
+            ("5002=/replica?tag_a=b&lagg=1MB", "ignores \"lagg\""),
         ] {
             let error = HaproxyListener::from_str(wrong).unwrap_err();
             assert!(error.contains(said), "{wrong}: {error}");

@@ -196,6 +196,21 @@ pub async fn ask(
     serde_json::from_str(&answer.body).context("it answered no JSON")
 }
 
+/// Warns about members that are down. The store does not have their addresses, so a configuration for
+/// clients lacks them. Prints nothing if the leader does not tell.
+pub async fn warn_about_missing_members(
+    access: &ClusterAccess,
+    members: &crate::cluster::members::MemberList,
+) {
+    let Some(leader) = members.leader() else { return };
+    let overview = ask(access, leader, "overview").await.unwrap_or_default();
+    for name in
+        overview.get("missing").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+    {
+        note(format!("{name} is down, so it is left out: start it, and run this command again"));
+    }
+}
+
 fn versions(body: &Value) -> String {
     let patroni = body.pointer("/patroni/version").and_then(Value::as_str).unwrap_or("unknown");
     let postgres = body.get("server_version").and_then(Value::as_u64).map(|version| {

@@ -121,8 +121,7 @@ async fn readable_copy(
     let copies = backup::copies(access, &seen.member_list).await;
     match copies.iter().find(|(_, copy)| copy.socket.is_some()) {
         Some((member, _)) => bail!(
-            "the copy is on {0}, which does not lead any more: switch over to {0}, or run matriarchctl backup discard \
-             and restore again",
+            "the copy is on {0}, which does not lead any more: run matriarchctl backup discard, and restore again",
             member.name
         ),
         None => {

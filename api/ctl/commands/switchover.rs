@@ -302,7 +302,21 @@ async fn request(
     if old && wish.kind == HandoverKind::Switchover {
         return Ok(progress::with_progress(access, ask("failover")).await?);
     }
+    if answer.code == 503 && answer.body.trim().ends_with(" failed") {
+        print_refusal(access, seen).await;
+    }
     Ok(answer)
+}
+
+/// Prints why the leader has just refused a request, if it tells that.
+async fn print_refusal(access: &ClusterAccess, seen: &ClusterSnapshot) {
+    let Some(leader) = seen.member_list.leader() else { return };
+    let decisions = super::list::ask(access, leader, "why?last=4").await.unwrap_or_default();
+    let newest_first = decisions.get("history").and_then(Value::as_array).into_iter().flatten().rev();
+    let mut reasons = newest_first.filter_map(|decision| decision.get("because")?.as_str());
+    if let Some(why) = reasons.find_map(|reason| reason.strip_prefix("manual failover is not possible: ")) {
+        note(format!("{} says: {why}", leader.name));
+    }
 }
 
 /// The maximum time until the members decide.

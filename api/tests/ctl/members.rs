@@ -449,7 +449,7 @@ fn why_shows_what_happened() {
     let shown = cluster.stage.shown(&["why", "--since", "2026-11-20T02:00:02Z", "-m", "node1"]);
     assert!(shown.contains("2026-11-20 02:00:02.000") && !shown.contains("02:00:01"), "{shown}");
 
-    let header = r#"{"matriarch_decisions":2,"version":"0.1.0","scope":"batman","name":"node7"}"#;
+    let header = r#"{"matriarch_decisions":3,"version":"0.1.0","scope":"batman","name":"node7"}"#;
     let line = |entry: &DecisionSummary| serde_json::to_string(entry).unwrap();
     let text = format!("{header}\n{}\n{}\n{{\"at\"", line(&entry(1, "a")), line(&entry(3, "c")));
     let file = cluster.stage.write("decisions.jsonl", &text);

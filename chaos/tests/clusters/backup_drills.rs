@@ -123,7 +123,7 @@ async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
             .unwrap();
     let label = made["result"]["label"].as_str().unwrap();
     std::fs::remove_file(repository.join("backup/demo").join(label).join("pg_data/base/1/1259.lz4")).unwrap();
-    refused(&cluster, VERIFY, "repair or expire the damaged one").await;
+    refused(&cluster, VERIFY, "repair or expire each backup that is named").await;
     done(&cluster, &["backup", "check"]).await;
     assert!(doctor(&cluster, leader).contains("the repository is damaged"));
     let list = done(&cluster, &["backup", "list"]).await;
@@ -136,6 +136,77 @@ async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
     done(&cluster, &["backup", "run"]).await;
     done(&cluster, VERIFY).await;
     assert!(!doctor(&cluster, leader).contains("damaged"));
+}
+
+/// pgBackRest itself reports no error for a backup without its manifest, its folder or its first segment.
+/// A damaged segment after the newest backup causes a new backup, and that ends the alarm.
+#[tokio::test]
+async fn a_backup_that_lacks_a_part_and_a_damaged_segment_are_found() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    done(&cluster, &["backup", "run"]).await;
+    // The older backup is damaged here. For the newest one, the leader would begin a new backup.
+    let older = has_backup(&cluster, leader).await["backups"][0].clone();
+    let label = older["label"].as_str().unwrap();
+    let start = dcs::Lsn(older["start_lsn"].as_u64().unwrap());
+    let first = leader.cell(&format!("select pg_walfile_name('{start}')")).await.unwrap();
+    shell(&repository, "mkdir saved");
+    for (folder, files, words) in [
+        (format!("backup/demo/{label}"), "backup.manifest*".to_owned(), "manifest missing"),
+        ("backup/demo".to_owned(), label.to_owned(), "its folder is missing"),
+        ("archive/demo/*/0*".to_owned(), format!("{first}-*"), "is missing in the archive"),
+    ] {
+        shell(&repository, &format!("mv {folder}/{files} saved"));
+        assert!(refused(&cluster, VERIFY, words).await.contains(label));
+        shell(&repository, &format!("mv saved/* {folder}"));
+    }
+    done(&cluster, VERIFY).await;
+
+    let segment =
+        leader.cell("select pg_walfile_name(pg_create_restore_point('x')), pg_switch_wal()").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    shell(
+        &repository,
+        &format!("printf four | dd conv=notrunc bs=1 seek=60 of=$(ls archive/demo/*/*/{segment}-*) 2>&1"),
+    );
+    refused(&cluster, VERIFY, &format!("{segment} is damaged in the archive")).await;
+    done(&cluster, &["backup", "check"]).await;
+    has_backups(&cluster, leader, 3).await;
+    assert!(done(&cluster, VERIFY).await.contains("Later times need a later backup"));
+}
+
+/// While the WAL went to another stanza, the first one got a gap. So the leader makes a new backup there.
+#[tokio::test]
+async fn a_time_without_archiving_causes_a_new_backup() {
+    let cluster = Cluster::in_slot(Spec::tested(1)).await.unwrap();
+    start_with(&cluster, &json!({"backup": in_directory(&directory(&cluster, "backups"))})).await;
+    let leader = &cluster.nodes[0];
+    let first = has_backup(&cluster, leader).await["backups"][0]["label"].clone();
+    change_settings(&cluster, leader, json!({"backup": {"stanza": "second"}})).await;
+    done(&cluster, &["backup", "run"]).await;
+    assert_ne!(has_backup(&cluster, leader).await["backups"][0]["label"], first);
+    change_settings(&cluster, leader, json!({"backup": {"stanza": null}})).await;
+    done(&cluster, &["backup", "check"]).await;
+    assert_eq!(has_backups(&cluster, leader, 2).await[0]["label"], first);
+    done(&cluster, &["restore", "--to", "latest"]).await;
+
+    change_settings(&cluster, leader, json!({"backup": {"options": {"compress-type": "lz5"}}})).await;
+    refused(&cluster, &["backup", "check"], "'lz5' is not allowed").await;
+}
+
+/// Waits until the leader lists this number of backups, and returns them.
+async fn has_backups(cluster: &Cluster, leader: &ClusterNode, count: usize) -> Vec<Value> {
+    let listed = until(3 * TIMEOUT, "a new backup", async || {
+        let state = leader.get("/backups").await?.json();
+        Ok(state["backups"]
+            .as_array()
+            .filter(|backups| backups.len() == count && state["running"].is_null())
+            .cloned())
+    });
+    cluster.explain(listed.await).unwrap()
 }
 
 /// Each damage is made in the repository, named, and repaired again.

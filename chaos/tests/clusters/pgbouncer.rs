@@ -148,6 +148,9 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     let open = hold_open(&bouncer).await;
 
     assert_eq!(switch_over(&cluster).await, 503);
+    clients.work().await;
+    let refused = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
+    assert!(refused.err.contains("were still open") || refused.err.contains("412"), "{refused:?}");
     cluster
         .wait_log(leader, "transactions of PgBouncer's clients were still open after 1s", TIMEOUT)
         .await
@@ -166,6 +169,56 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     clients.work().await;
     open.rows("commit", STATEMENT).await.unwrap_err();
     assert_eq!(clients.end(&cluster).await, Vec::<String>::new());
+}
+
+/// Without `databases`, all databases are paused. The new leader cannot log in, so another member ends the
+/// pause. PgBouncer 1.18 does not show a pause of all databases.
+#[tokio::test]
+async fn another_member_ends_a_pause_of_all_databases() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let candidate = replicas[0];
+    let of_node = |node: &ClusterNode| {
+        let mut section = section(&cluster, &[bouncer.address]);
+        (section["databases"], section["pause_timeout"]) = (Value::Null, json!(8));
+        if node.name == candidate.name {
+            section["password"] = json!("wrong");
+        }
+        section
+    };
+    configure(&cluster, &cluster.nodes.iter().map(of_node).collect::<Vec<_>>(), &[&bouncer]).await;
+    cluster.wait_log(candidate, "no connection to its console", TIMEOUT).await.unwrap();
+    cluster.switch_over(leader, &json!({"leader": leader.name, "candidate": candidate.name})).await.unwrap();
+    wait_for_server(&cluster, &bouncer, candidate).await;
+}
+
+/// A restarted PgBouncer has the address of its first file again, which may be that of no member.
+#[tokio::test]
+async fn a_restarted_pgbouncer_gets_the_address_again() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    let mut bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    let first_file = cluster.dir().join("pgbouncer/first.ini");
+    for databases in ["", "postgres = host=127.0.0.1 port=1"] {
+        std::fs::write(&first_file, format!("[databases]\n{databases}\n")).unwrap();
+        drop(bouncer);
+        bouncer = PgBouncer::start(&cluster, 0, Some(&first_file), "").await.unwrap();
+        wait_for_server(&cluster, &bouncer, cluster.roles().await.unwrap().0).await;
+    }
+}
+
+/// Waits until a new client of PgBouncer reaches the server of this node.
+async fn wait_for_server(cluster: &Cluster, bouncer: &PgBouncer, node: &ClusterNode) {
+    const ONE_TRY: Duration = Duration::from_secs(3);
+    let reached = until(TIMEOUT, "the server behind PgBouncer", async || {
+        let rows = SqlSession::open(bouncer.address, ONE_TRY)
+            .await?
+            .rows("select inet_server_addr()", ONE_TRY)
+            .await?;
+        Ok((rows.concat() == [node.postgres.ip().to_string()]).then_some(()))
+    });
+    cluster.explain(reached.await).unwrap();
 }
 
 /// The daemons write the new address into a file on PgBouncer's host, or a command does it.
@@ -231,7 +284,7 @@ async fn wrong_settings_are_named() {
 }
 
 /// No member can reach PgBouncer. The program on PgBouncer's host ends the pause, and leads the
-/// clients to the primary.
+/// clients to the primary. If no member answers, it ends the pause too.
 #[tokio::test]
 async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     let cluster = CLUSTER.lend().await.unwrap();
@@ -239,23 +292,23 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
     let bouncer = PgBouncer::start(&cluster, 0, None, &format!("unix_socket_dir = {}", socket.display()))
         .await
         .unwrap();
-    bouncer.console().await.unwrap().run("pause postgres").await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let program = socket.join("pgbouncer-resume");
     std::fs::write(&program, include_str!("../../../packaging/pgbouncer-resume")).unwrap();
-    let mut command = std::process::Command::new("bash");
-    command.arg(&program).arg(&socket).arg("5432").arg(socket.join("{name}.ini"));
-    command.env("PGBOUNCER_PAUSE_LIMIT", "1").current_dir("/");
-    command.args(cluster.nodes.iter().map(|node| format!("http://{}", node.rest)));
-    chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
-    let mut running = command.spawn().unwrap();
-    let ended =
-        until(TIMEOUT, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
-    let ended = ended.await;
-    running.kill().unwrap();
-    running.wait().unwrap();
-    ended.unwrap();
-    let session = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
-    let rows = session.rows("select inet_server_addr()", STATEMENT).await.unwrap();
-    assert_eq!(rows.concat(), [leader.postgres.ip().to_string()]);
+    let members = cluster.nodes.iter().map(|node| format!("http://{}", node.rest)).collect();
+    for members in [members, vec!["http://127.0.0.1:1".to_owned()]] {
+        bouncer.console().await.unwrap().run("pause postgres").await.unwrap();
+        let mut command = std::process::Command::new("bash");
+        command.arg(&program).arg(&socket).arg("5432").arg(socket.join("{name}.ini")).args(members);
+        command.env("PGBOUNCER_PAUSE_LIMIT", "1").current_dir("/");
+        chaos::cluster::user::RunAs::choose().unwrap().apply(&mut command);
+        let mut running = command.spawn().unwrap();
+        let ended =
+            until(TIMEOUT, "the end of the pause", async || Ok((!bouncer.is_paused().await?).then_some(())));
+        let ended = ended.await;
+        running.kill().unwrap();
+        running.wait().unwrap();
+        ended.unwrap();
+        wait_for_server(&cluster, &bouncer, leader).await;
+    }
 }

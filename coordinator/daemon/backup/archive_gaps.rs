@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::backups::{ArchiveGap, BackupEntry};
 use config::BackupConfig;
-use dcs::Timeline;
+use dcs::{Lsn, Timeline};
 
 use super::tool::{BackupTool, SHORT_TIMEOUT};
 use crate::jobs::archive;
@@ -60,41 +60,86 @@ pub(super) async fn fill(
     Ok(lost)
 }
 
-/// Returns the first missing segment after each backup. `pgbackrest verify` does not report one that
-/// lies outside of a backup (findings/pgbackrest-verify-misses-gap.sh).
-///
-/// # Errors
-/// If the archive cannot be listed.
-pub(super) async fn find(
-    paths: &Paths,
-    tool: &BackupTool,
-    present: &Ancestry,
-    backups: &[BackupEntry],
-) -> anyhow::Result<Vec<ArchiveGap>> {
-    let BackupTool::PgBackRest(tool) = tool else { return Ok(Vec::new()) };
-    let size = controldata::read(paths).await?.wal_segment_size.max(1);
-    Ok(gaps(&tool.segments().await?, present, backups, size))
+/// The WAL segments in the archive.
+pub(super) struct ArchivedSegments {
+    names: BTreeSet<String>,
+    damaged: BTreeSet<String>,
+    /// The size of a segment, in bytes.
+    size: u64,
 }
 
-fn gaps(
-    archived: &BTreeSet<String>,
-    present: &Ancestry,
-    backups: &[BackupEntry],
-    size: u64,
-) -> Vec<ArchiveGap> {
-    let name = |number: u64| segment_name(present, number, size);
-    // Segments of timelines that the cluster has left do not count.
-    let numbers = archived
-        .iter()
-        .filter_map(|found| waldump::segment_number(found, size).filter(|number| name(*number) == *found));
-    let last = numbers.max().unwrap_or_default();
-    let usable: Vec<&BackupEntry> = backups.iter().filter(|entry| present.contains(entry)).collect();
-    let ends = usable.iter().skip(1).map(|next| next.lsn / size).chain([last]);
-    let first_missing = |(backup, end): (&&BackupEntry, u64)| {
-        let segment = (backup.lsn / size..end.min(last)).map(name).find(|name| !archived.contains(name))?;
-        Some(ArchiveGap { segment, after: backup.label.clone() })
+impl ArchivedSegments {
+    /// Lists the archive from this position on. `None` if the tool cannot do that.
+    ///
+    /// # Errors
+    /// If the archive cannot be listed.
+    pub(super) async fn list(
+        paths: &Paths,
+        tool: &BackupTool,
+        from: Lsn,
+        damaged: BTreeSet<String>,
+    ) -> anyhow::Result<Option<Self>> {
+        let BackupTool::PgBackRest(tool) = tool else { return Ok(None) };
+        let size = controldata::read(paths).await?.wal_segment_size.max(1);
+        Ok(Some(Self { names: tool.segments(from).await?, damaged, size }))
+    }
+
+    /// Returns the first missing or damaged segment after each backup. `pgbackrest verify` does not report
+    /// a missing one (findings/pgbackrest-verify-misses-gap.sh).
+    pub(super) fn gaps(&self, present: &Ancestry, backups: &[BackupEntry]) -> Vec<ArchiveGap> {
+        let name = |number: u64| segment_name(present, number, self.size);
+        // Segments of timelines that the cluster has left do not count.
+        let numbers = self.names.iter().filter_map(|found| {
+            waldump::segment_number(found, self.size).filter(|number| name(*number) == *found)
+        });
+        let end = numbers.max().map_or(0, |last| last + 1);
+        let usable: Vec<&BackupEntry> = backups.iter().filter(|entry| present.contains(entry)).collect();
+        let ends = usable.iter().skip(1).map(|next| end.min(next.lsn / self.size)).chain([end]);
+        let gap = |(backup, end): (&&BackupEntry, u64)| {
+            self.first_gap(backup, (backup.lsn / self.size..end).map(name))
+        };
+        usable.iter().zip(ends).filter_map(gap).collect()
+    }
+
+    /// Returns a segment that was written during this backup, and is missing or damaged. The backup cannot
+    /// be restored without it.
+    pub(super) fn gap_in(&self, backup: &BackupEntry) -> Option<ArchiveGap> {
+        let first = Some(backup.start_lsn).filter(|lsn| *lsn > 0)? / self.size;
+        let name = |number| waldump::segment_name(Timeline(backup.timeline), number, self.size);
+        self.first_gap(backup, (first..backup.lsn.div_ceil(self.size)).map(name))
+    }
+
+    fn first_gap(
+        &self,
+        backup: &BackupEntry,
+        mut needed: impl Iterator<Item = String>,
+    ) -> Option<ArchiveGap> {
+        let segment = needed.find(|name| !self.names.contains(name) || self.damaged.contains(name))?;
+        Some(ArchiveGap { is_damaged: self.damaged.contains(&segment), segment, after: backup.label.clone() })
+    }
+}
+
+/// Returns a segment after this backup that is not in the archive, and that the primary will not archive any
+/// more. This happens if archiving was off for some time, or went to another place. `flushed` is the WAL
+/// position of the primary.
+///
+/// # Errors
+/// If the archive or `pg_wal` cannot be listed.
+pub(super) async fn find_skipped(
+    paths: &Paths,
+    tool: &BackupTool,
+    (present, flushed): (&Ancestry, Lsn),
+    backup: &BackupEntry,
+) -> anyhow::Result<Option<ArchiveGap>> {
+    // In this order, because the archiver goes on meanwhile.
+    let own = paths.clone();
+    let waiting = BTreeSet::from_iter(run_blocking(move || archive::unarchived(&own)).await?);
+    let Some(archived) = ArchivedSegments::list(paths, tool, Lsn(backup.lsn), BTreeSet::new()).await? else {
+        return Ok(None);
     };
-    usable.iter().zip(ends).filter_map(first_missing).collect()
+    let numbers = backup.lsn / archived.size + 1..flushed.0 / archived.size;
+    let names = numbers.map(|number| segment_name(present, number, archived.size));
+    Ok(archived.first_gap(backup, names.filter(|name| !waiting.contains(name))))
 }
 
 /// Returns the name under which a recovery along these timelines reads a segment.
@@ -197,13 +242,33 @@ mod tests {
         let without = |lost: (u32, u64)| {
             let kept = all.iter().filter(|one| **one != lost);
             let archived = kept.map(|(line, number)| waldump::segment_name(Timeline(*line), *number, SIZE));
-            let found = gaps(&archived.collect(), &present, &backups, SIZE);
+            let archived =
+                ArchivedSegments { names: archived.collect(), damaged: BTreeSet::new(), size: SIZE };
+            let found = archived.gaps(&present, &backups);
             found.iter().map(|gap| format!("{} {}", gap.after, &gap.segment[23..])).collect::<String>()
         };
         assert_eq!(
             [(1, 9), (1, 3), (3, 4), (3, 7), (3, 8)].map(without),
             ["", "old 3", "old 4", "new 7", ""]
         );
+    }
+
+    #[test]
+    fn a_backup_needs_each_segment_from_its_start_to_its_end() {
+        const SIZE: u64 = 16 << 20;
+        let name = |number| waldump::segment_name(Timeline(1), number, SIZE);
+        let backup = BackupEntry {
+            timeline: 1,
+            start_lsn: 3 * SIZE + 40,
+            lsn: 5 * SIZE + 9,
+            ..BackupEntry::default()
+        };
+        let is_needed = |number| {
+            let names: BTreeSet<String> = (1..8).map(name).collect();
+            let archived = ArchivedSegments { names, damaged: BTreeSet::from([name(number)]), size: SIZE };
+            archived.gap_in(&backup).is_some_and(|gap| gap.is_damaged)
+        };
+        assert_eq!([2, 3, 5, 6].map(is_needed), [false, true, true, false]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl CommandTool {
         Self {
             commands: commands.clone(),
             prefix: backup.shell_prefix(),
-            repository: backup.repository.to_string(),
+            repository: super::repository::place(settings, backup),
             retention: backup.retention,
             data_dir: settings.paths.data_dir.clone(),
             server: settings.local(),
@@ -151,6 +151,7 @@ fn parse(printed: &[u8], repository: &str, cluster: SystemId) -> anyhow::Result<
             start: one.start,
             stop: one.stop,
             timeline: one.timeline,
+            start_lsn: 0,
             lsn: lsn.0,
             size: one.size.unwrap_or_default(),
             ..BackupEntry::default()

@@ -6,15 +6,17 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::backups::{AFTER_DAMAGE, BackupEntry, BackupVerification, RunningBackupWork};
 use config::BackupConfig;
-use dcs::Timeline;
+use dcs::{Lsn, Timeline};
 use jiff::ZonedDateTime;
 use tokio::sync::watch;
 
+use super::archive_gaps::ArchivedSegments;
 use super::drill::RestoreDrill;
 use super::repository::{self, Repositories};
 use super::scratch::SourceCluster;
 use super::target::{self, ClusterTimelines};
 use super::tool::BackupTool;
+use super::verify_report::VerifyReport;
 use super::{
     BackupWork, SCHEDULE_INTERVAL, SharedBackups, archive_gaps, archiver, from_replica, now, results,
     schedule, update_state,
@@ -34,6 +36,9 @@ const VERIFY: &str = "pass the verification of the backups";
 /// All of them.
 pub(super) const RETRIED: [&str; 4] = [ARCHIVE, GAPS, DRILL, VERIFY];
 
+/// Time between two comparisons of the server's WAL with the archive.
+const COMPARE_SECONDS: u64 = 600;
+
 /// The obstacle that ends without an operator.
 const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
 
@@ -51,6 +56,10 @@ pub(super) struct ArchiveKnowledge {
     filled: Option<u32>,
     /// When a gap was found that cannot be closed, in seconds since 1970.
     gap_at: Option<u64>,
+    /// The process ID and the timeline of the server whose WAL was compared with the archive, and when.
+    compared: Option<((Option<u32>, u32), u64)>,
+    /// The repository and the stanza for which all this holds.
+    place: Option<String>,
 }
 
 /// One look of the leader at the backups.
@@ -113,18 +122,7 @@ impl LeaderWork<'_> {
                 tracing::info!("a backup ({}) is complete", work.name());
             }
             BackupWork::Check => tool.check().await?,
-            BackupWork::Verify => {
-                let mut problems = tool.verify().await?;
-                let (paths, backups) = (&self.context.settings.paths, self.state.borrow().backups.clone());
-                let gaps = archive_gaps::find(paths, tool, &timelines.present, &backups).await?;
-                // An older gap cannot be closed any more, and the newest backup does not need its WAL.
-                let newest = backups.last().map(|newest| &newest.label);
-                problems
-                    .extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
-                update_state(self.state, |state| {
-                    state.verified = Some(BackupVerification { at: now(), problems, gaps });
-                });
-            }
+            BackupWork::Verify => self.verify(tool, &timelines.present).await?,
             BackupWork::Drill => {
                 let backups = self.state.borrow().backups.clone();
                 let plan = target::plan((Some("latest"), None), &backups, timelines, now());
@@ -145,13 +143,70 @@ impl LeaderWork<'_> {
         Ok(())
     }
 
+    /// Reads all files of the repository, and looks for gaps in the archive.
+    async fn verify(&self, tool: &BackupTool, present: &Ancestry) -> anyhow::Result<()> {
+        let (paths, backups) = (&self.context.settings.paths, self.state.borrow().backups.clone());
+        let VerifyReport { mut problems, damaged_segments } = tool.verify(&backups).await?;
+        let mut gaps = Vec::new();
+        if let Some(archived) = ArchivedSegments::list(paths, tool, Lsn(0), damaged_segments).await? {
+            let inside = backups.iter().filter_map(|backup| archived.gap_in(backup));
+            problems.extend(inside.map(|gap| format!("the backup {} cannot be restored: {gap}", gap.after)));
+            gaps = archived.gaps(present, &backups);
+        }
+        // An older gap cannot be closed any more, and the newest backup does not need its WAL.
+        let newest = backups.last().map(|newest| &newest.label);
+        problems.extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
+        update_state(self.state, |state| {
+            state.verified = Some(BackupVerification { at: now(), problems, gaps })
+        });
+        Ok(())
+    }
+
+    /// Looks for WAL after the newest backup that was never archived. It does so for each new server,
+    /// timeline and repository, and then regularly.
+    async fn find_skipped_wal(
+        &self,
+        tool: &BackupTool,
+        session: &PostgresSession,
+        present: &Ancestry,
+        backups: &[BackupEntry],
+    ) -> anyhow::Result<()> {
+        let known = self.archive_state.borrow().clone();
+        let server = (self.context.postmaster.as_ref().map(|postmaster| postmaster.pid()), present.timeline);
+        let is_recent = known.compared.is_some_and(|(of, at)| of == server && now() < at + COMPARE_SECONDS);
+        let newest = backups.last().filter(|newest| present.contains(newest));
+        let Some(newest) = newest.filter(|_| !is_recent && known.filled == Some(present.timeline)) else {
+            return Ok(());
+        };
+        let written = (present, session.status().await?.flush);
+        let gap = archive_gaps::find_skipped(&self.context.settings.paths, tool, written, newest).await?;
+        self.archive_state.send_modify(|known| {
+            known.compared = Some((server, now()));
+            known.gap_at = gap.as_ref().map(|_| now().max(newest.stop + 1)).or(known.gap_at);
+        });
+        if let Some(gap) = gap {
+            tracing::warn!("{gap}, so a new backup is made");
+            update_state(self.state, |state| {
+                let verified = state.verified.as_mut().filter(|verified| !verified.gaps.contains(&gap));
+                verified.into_iter().for_each(|verified| verified.gaps.push(gap.clone()));
+            });
+        }
+        Ok(())
+    }
+
     /// Reads the last results, the catalogue, the timelines and the state of the archiver. Closes the
     /// gaps in the archive before a restore can begin.
     async fn read(&self, tool: &BackupTool) -> anyhow::Result<ClusterTimelines> {
         let (context, state) = (self.context, self.state);
         // While the store is down, the backups go on. The next look tries again.
         let warn = |error: anyhow::Error| tracing::warn!("backups: {error:#}");
-        results::synchronize(context, state).await.unwrap_or_else(warn);
+        let place = repository::place(&context.settings, self.backup);
+        if self.archive_state.borrow().place.as_ref().is_some_and(|before| *before != place) {
+            self.archive_state.send_replace(ArchiveKnowledge::default());
+            update_state(state, |state| state.verified = None);
+        }
+        self.archive_state.send_modify(|known| known.place = Some(place.clone()));
+        results::synchronize(context, state, &place).await.unwrap_or_else(warn);
         self.show_next_drill();
         let failed = state.borrow().drill.as_ref().map(|drill| drill.problems.join("; "));
         let late = state.borrow().late_drill(now());
@@ -163,13 +218,14 @@ impl LeaderWork<'_> {
         let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
         let known = Repositories::read(&context.dcs).await;
         let backups = tool.catalog(&known, session.system_id()).await?;
-        let (place, newest) = (self.backup.repository.to_string(), repository::newest(&backups));
+        let newest = repository::newest(&backups);
         async { known?.record_newest(context, &place, newest).await }.await.unwrap_or_else(warn);
 
         let restores = point_in_time::past_restores(&context.dcs).await.map_err(warn).ok();
         let restores = restores.or_else(|| self.archive_state.borrow().timelines.as_ref()?.restores.clone());
         let present = Ancestry::of_primary(&context.settings.paths, &session).await?;
         self.close_gaps(&present, &backups).await;
+        self.find_skipped_wal(tool, &session, &present, &backups).await.unwrap_or_else(warn);
         let timelines = ClusterTimelines { present, restores };
         let (archived_at, failing) = archiver::status(&session).await?;
         match &failing {

@@ -16,6 +16,7 @@ mod schedule;
 mod scratch;
 mod target;
 mod tool;
+mod verify_report;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,21 +10,22 @@ use config::{BackupConfig, Repository};
 use dcs::{Lsn, SystemId};
 use serde::Deserialize;
 
-use super::repository::{Repositories, newest, other_cluster};
+use super::repository::{Repositories, newest, other_cluster, place};
 use super::tool::{CpuPriority, LONG_TIMEOUT, SHORT_TIMEOUT};
+use super::verify_report::VerifyReport;
 use crate::os::program::{Output, Program, tail};
 use crate::postgres::{ConnectTarget, conninfo, files, run_blocking};
 use crate::settings::Settings;
 
-/// Status of `info`: the stanza does not exist, or its files are missing.
-const MISSING: [u32; 2] = [1, 3];
+/// Status of `info`: the stanza does not exist.
+const NO_STANZA: u32 = 1;
+/// Status of `info`: the folder of the stanza has no `backup.info`.
+const NO_INFO_FILE: u32 = 3;
 /// Status of `info`: the stanza has no backup yet.
 const EMPTY: u32 = 2;
 /// Time without an answer of the storage after which `info` tries again, in seconds. It tries four
 /// times, which must end within [`SHORT_TIMEOUT`].
 const IO_TIMEOUT: u32 = 20;
-/// How many damaged files are named, at most.
-const NAMED: usize = 10;
 /// pgBackRest only warns about an option that it does not know, and goes on without it.
 const IGNORED: &str = "configuration file contains ";
 /// The password file beside the settings. SSH does not pass `PGPASSWORD` to a replica.
@@ -63,9 +64,10 @@ struct StanzaCluster {
     system_id: u64,
 }
 
-/// The last WAL segment or LSN of a backup.
+/// The first and the last WAL segment or LSN of a backup.
 #[derive(Debug, Deserialize)]
 struct WalRange {
+    start: Option<String>,
     stop: Option<String>,
 }
 
@@ -159,7 +161,7 @@ impl PgBackRest {
             file,
             stanza: backup.stanza.clone(),
             password,
-            repository: backup.repository.to_string(),
+            repository: place(settings, backup),
         };
         if is_new {
             let new = Self { file: draft, ..tool.clone() };
@@ -181,7 +183,13 @@ impl PgBackRest {
             "backup.options or backup.credentials_file contains {ignored}, so the new settings are not used: \
              correct them with matriarchctl edit-config"
         );
-        require_success(&output, "reading the section backup")
+        require_success(&output, "reading the section backup")?;
+        // Each command reads only its own options. Its help does that too, and changes nothing.
+        for command in ["archive-push", "backup"] {
+            let help = self.command("help").arg(command).run(SHORT_TIMEOUT).await?;
+            require_success(&help, "reading backup.options")?;
+        }
+        Ok(())
     }
 
     fn command(&self, command: &str) -> Program {
@@ -201,13 +209,13 @@ impl PgBackRest {
         }
     }
 
-    /// Reads the stanza. `None` if it does not exist.
+    /// Reads the stanza.
     async fn read_stanza(&self) -> anyhow::Result<Option<Stanza>> {
         let wait = format!("--io-timeout={IO_TIMEOUT}");
         let output = self.command("info").args(["--output=json", &wait]).succeed(SHORT_TIMEOUT).await?;
         let stanzas: Vec<Stanza> = serde_json::from_str(without_warnings(&output.text()))
             .context("the catalogue of pgBackRest cannot be read")?;
-        Ok(stanzas.into_iter().next().filter(|stanza| !MISSING.contains(&stanza.status.code)))
+        Ok(stanzas.into_iter().next())
     }
 
     /// Returns the complete backups, oldest first. Creates the stanza if this cluster has never used
@@ -219,12 +227,18 @@ impl PgBackRest {
         cluster: SystemId,
     ) -> anyhow::Result<Vec<BackupEntry>> {
         let found = match self.read_stanza().await? {
-            Some(found) => found,
-            None => {
+            Some(found) if ![NO_STANZA, NO_INFO_FILE].contains(&found.status.code) => found,
+            absent => {
                 let known = known.as_ref().map_err(|error| {
                     anyhow!("{} is empty on this host: mount its volume ({error:#})", self.repository)
                 })?;
-                known.check(&self.repository, None)?;
+                match known.check(&self.repository, None) {
+                    Err(wrong) if absent.is_some_and(|stanza| stanza.status.code == NO_INFO_FILE) => {
+                        return Err(wrong)
+                            .context(format!("the file backup/{}/backup.info is missing", self.stanza));
+                    }
+                    checked => checked?,
+                }
                 self.command("stanza-create")
                     .succeed(SHORT_TIMEOUT)
                     .await
@@ -307,8 +321,8 @@ impl PgBackRest {
         require_success(&run_with_progress(program, progress).await?, "the restore")
     }
 
-    /// Returns the names of the WAL segments in the archive.
-    pub(super) async fn segments(&self) -> anyhow::Result<BTreeSet<String>> {
+    /// Returns the names of the WAL segments in the archive. It may leave out those before `from`.
+    pub(super) async fn segments(&self, from: Lsn) -> anyhow::Result<BTreeSet<String>> {
         let list = async |path: &str| {
             let listed = self.command("repo-ls").args(["--repo=1", path]).run(SHORT_TIMEOUT).await?;
             require_success(&listed, "listing the archive")?;
@@ -322,22 +336,28 @@ impl PgBackRest {
             list(&archive).await?.into_iter().filter(|name| number(name).is_some()).max_by_key(number);
         let Some(newest) = newest else { return Ok(BTreeSet::new()) };
         let mut segments = BTreeSet::new();
-        for folder in list(&format!("{archive}/{newest}")).await?.iter().filter(|name| !name.contains('.')) {
+        let is_wanted = |folder: &&String| {
+            folder
+                .get(8..)
+                .and_then(|high| u64::from_str_radix(high, 16).ok())
+                .is_some_and(|high| high >= from.0 >> 32)
+        };
+        for folder in list(&format!("{archive}/{newest}")).await?.iter().filter(is_wanted) {
             let files = list(&format!("{archive}/{newest}/{folder}")).await?;
             segments.extend(files.iter().filter_map(|file| Some(file.split_once('-')?.0.to_owned())));
         }
         Ok(segments)
     }
 
-    /// Reads all files of the repository. Returns the damaged ones.
-    pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
+    /// Reads all files of the repository, which must have these backups.
+    pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
         let program = self.command_with("verify", CpuPriority::Lowest);
         let output = program
             .args(["--output=text", "--verbose", "--log-level-console=info"])
             .run(LONG_TIMEOUT)
             .await?;
-        let found = parse_verify_output(&output.text());
-        if found.is_empty() {
+        let found = VerifyReport::parse(&output.text(), backups);
+        if found == VerifyReport::default() {
             require_success(&output, "the verification")?;
         }
         Ok(found)
@@ -347,10 +367,12 @@ impl PgBackRest {
 impl StanzaBackup {
     fn entry(self) -> BackupEntry {
         let timeline = self.archive.stop.and_then(|segment| u32::from_str_radix(segment.get(..8)?, 16).ok());
-        let lsn: Option<Lsn> = self.lsn.and_then(|range| range.stop?.parse().ok());
+        let number = |lsn: Option<String>| lsn.and_then(|lsn| lsn.parse::<Lsn>().ok()).unwrap_or_default().0;
+        let (start, stop) = self.lsn.map(|range| (range.start, range.stop)).unwrap_or_default();
         BackupEntry {
             timeline: timeline.unwrap_or(1),
-            lsn: lsn.unwrap_or_default().0,
+            start_lsn: number(start),
+            lsn: number(stop),
             label: self.label,
             kind: self.kind,
             start: self.timestamp.start,
@@ -419,41 +441,6 @@ fn require_success(output: &Output, what: &str) -> anyhow::Result<()> {
     bail!("{what} failed: {}", if errors.is_empty() { tail(text.as_bytes()) } else { errors.join("; ") })
 }
 
-/// Reads the output of `verify`. Its log names each bad file. Its report has a line for each backup and
-/// archive, and below it the number of bad files.
-fn parse_verify_output(output: &str) -> Vec<String> {
-    let lines: Vec<&str> = output.lines().map(str::trim).collect();
-    let is_bad = |counts: &str| {
-        counts.split(", ").any(|count| count.rsplit_once(": ").is_some_and(|(_, number)| number != "0"))
-    };
-    let mut found: Vec<String> = lines
-        .windows(2)
-        .filter_map(|pair| <[&str; 2]>::try_from(pair).ok())
-        .filter(|[_, counts]| counts.starts_with("missing: ") && is_bad(counts))
-        .map(|[of, counts]| format!("{} ({counts})", of.split(", ").next().unwrap_or(of)))
-        .collect();
-    // The log repeats the report.
-    found.sort();
-    found.dedup();
-    let words = [
-        "invalid checksum",
-        "invalid size",
-        "invalid result",
-        "file missing",
-        "manifest missing",
-        "may not be recoverable",
-    ];
-    let named =
-        lines.iter().filter_map(|line| Some(line.split_once("INFO: ").or(line.split_once("ERROR: "))?.1));
-    found.extend(
-        named.filter(|text| words.iter().any(|word| text.contains(word))).take(NAMED).map(str::to_owned),
-    );
-    if found.is_empty() && lines.contains(&"status: error") {
-        found.push(tail(output.as_bytes()));
-    }
-    found
-}
-
 /// Finds the last `12.34%` in the output of a backup. Rounds it down, because each new value is published.
 fn percent(text: &str) -> Option<f64> {
     let before = text.rsplit_once('%')?.0;
@@ -506,16 +493,6 @@ fn settings_text(settings: &Settings, backup: &BackupConfig, file: &Path) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Printed by pgBackRest 2.45 after one byte of a file was changed.
-    #[test]
-    fn a_damaged_backup_is_named() {
-        let report = "stanza: demo\nstatus: error\n  archiveId: 15-1, total WAL checked: 3, total valid WAL: 3\n    \
-            missing: 0, checksum invalid: 0, size invalid: 0, other: 0\n  backup: 20261224-134708F, status: invalid, total \
-            files checked: 964, total valid files: 963\n    missing: 0, checksum invalid: 1, size invalid: 0, other: 0\n";
-        let named = "backup: 20261224-134708F (missing: 0, checksum invalid: 1, size invalid: 0, other: 0)";
-        assert_eq!(parse_verify_output(report), [named]);
-    }
 
     /// Printed by pgBackRest 2.45.
     #[test]

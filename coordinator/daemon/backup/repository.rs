@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 use api::backups::BackupEntry;
+use config::BackupConfig;
 use dcs::{Dcs, RecordKey, SystemId};
 
 use crate::jobs::JobContext;
+use crate::settings::Settings;
 
 /// The longest time from the end of a backup until its manifest is written.
 const MANIFEST_SECONDS: u64 = 600;
@@ -89,6 +91,14 @@ impl Repositories {
         let written =
             context.write_backup_record(&RecordKey::Repositories, serde_json::to_string(&self.0)?).await;
         written.context("writing where this cluster has made backups")
+    }
+}
+
+/// Names the place of the backups: the repository, and the stanza unless it is the usual one.
+pub(super) fn place(settings: &Settings, backup: &BackupConfig) -> String {
+    match &backup.stanza {
+        stanza if *stanza == settings.node.scope => backup.repository.to_string(),
+        stanza => format!("{} (stanza {stanza})", backup.repository),
     }
 }
 

@@ -11,6 +11,7 @@ use dcs::SystemId;
 use super::commands::CommandTool;
 use super::pgbackrest::PgBackRest;
 use super::repository::Repositories;
+use super::verify_report::VerifyReport;
 use crate::os::program::Program;
 use crate::postgres::{Paths, run_blocking};
 use crate::settings::Settings;
@@ -91,11 +92,13 @@ impl BackupTool {
         }
     }
 
-    /// Reads all files of the repository. Returns the damaged ones.
-    pub(super) async fn verify(&self) -> anyhow::Result<Vec<String>> {
+    /// Reads all files of the repository, which must have these backups.
+    pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
         match self {
-            Self::PgBackRest(tool) => tool.verify().await,
-            Self::Commands(tool) => tool.verify().await,
+            Self::PgBackRest(tool) => tool.verify(backups).await,
+            Self::Commands(tool) => {
+                Ok(VerifyReport { problems: tool.verify().await?, ..VerifyReport::default() })
+            }
         }
     }
 

@@ -83,15 +83,10 @@ impl Console {
         self.run_within(command, ANSWER_TIMEOUT).await
     }
 
-    /// Runs a command for each database of the cluster. Returns what PgBouncer refused, but not what
-    /// was in that state already.
-    pub async fn run_for_each(
-        &self,
-        command: &str,
-        config: &PgBouncerConfig,
-    ) -> Result<Vec<String>, ConsoleError> {
+    /// Runs these commands. Returns what PgBouncer refused, but not what was in that state already.
+    pub async fn run_each(&self, commands: Vec<String>) -> Result<Vec<String>, ConsoleError> {
         let mut refused = Vec::new();
-        for command in for_each_database(command, config) {
+        for command in commands {
             match self.run(&command).await {
                 Err(ConsoleError::Refused(_, reason))
                     if reason.contains("not paused") || reason.contains("already") => {}
@@ -122,21 +117,59 @@ impl Console {
         Ok(ours.flat_map(|row| columns.iter().filter_map(move |column| value(row, column))).sum())
     }
 
+    /// Returns the commands that pause the databases of this cluster, except those in `except`. A PgBouncer
+    /// before 1.19 does not show a pause of all databases, so no other member could end it. There, each
+    /// database is paused by its name.
+    pub async fn pause_commands(
+        &self,
+        config: &PgBouncerConfig,
+        except: &[String],
+    ) -> Result<Vec<String>, ConsoleError> {
+        let mut names: Vec<String> = config.databases.keys().cloned().collect();
+        if names.is_empty() {
+            if except.is_empty() && self.is_all_paused().await?.is_some() {
+                return Ok(vec!["PAUSE".to_owned()]);
+            }
+            names = self.databases(config, |_| true).await?;
+        }
+        Ok(names.iter().filter(|name| !except.contains(name)).map(|name| with_name("PAUSE", name)).collect())
+    }
+
+    /// Ends each pause of this cluster's databases. Returns what PgBouncer refused.
+    pub async fn resume(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
+        let mut commands = for_each_database("RESUME", config);
+        if config.databases.is_empty() {
+            commands.extend(
+                self.databases(config, is_paused).await?.iter().map(|name| with_name("RESUME", name)),
+            );
+        }
+        self.run_each(commands).await
+    }
+
     /// True if a database of this cluster is paused, or all databases are.
     pub async fn is_paused(&self, config: &PgBouncerConfig) -> Result<bool, ConsoleError> {
+        Ok(!self.databases(config, is_paused).await?.is_empty()
+            || config.databases.is_empty() && self.is_all_paused().await? == Some(true))
+    }
+
+    /// Returns the names of this cluster's databases whose row in `SHOW DATABASES` passes the test.
+    async fn databases(
+        &self,
+        config: &PgBouncerConfig,
+        test: fn(&SimpleQueryRow) -> bool,
+    ) -> Result<Vec<String>, ConsoleError> {
         let rows = self.run("SHOW DATABASES").await?;
-        let paused = |row: &SimpleQueryRow| {
-            row.get("paused") == Some("1") && row.get("name").is_some_and(|name| is_ours(name, config))
-        };
-        if rows.iter().any(paused) || !config.databases.is_empty() {
-            return Ok(rows.iter().any(paused));
-        }
-        // A pause of all databases is shown only here. Old versions do not know this command.
+        let names = rows.iter().filter(|row| test(row)).filter_map(|row| row.get("name"));
+        Ok(names.filter(|name| is_ours(name, config)).map(str::to_owned).collect())
+    }
+
+    /// True if all databases were paused together. `None` if this version does not tell that.
+    async fn is_all_paused(&self) -> Result<Option<bool>, ConsoleError> {
+        let says_so =
+            |row: &SimpleQueryRow| row.get("key") == Some("paused") && row.get("value") == Some("yes");
         match self.run("SHOW STATE").await {
-            Ok(rows) => {
-                Ok(rows.iter().any(|row| row.get("key") == Some("paused") && row.get("value") == Some("yes")))
-            }
-            Err(ConsoleError::Refused(..)) => Ok(false),
+            Ok(rows) => Ok(Some(rows.iter().any(says_so))),
+            Err(ConsoleError::Refused(..)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -149,19 +182,19 @@ impl Console {
             let row = rows.iter().find(|row| row.get("name") == Some(name));
             row.and_then(|row| row.get("pool_mode")).filter(|mode| !mode.is_empty()).unwrap_or(&usual)
         };
-        let mut names: Vec<&str> = config.databases.keys().map(String::as_str).collect();
-        if names.is_empty() {
-            // One of the rows is the console itself.
-            names =
-                rows.iter().filter_map(|row| row.get("name")).filter(|name| *name != "pgbouncer").collect();
-        }
-        Ok(names.into_iter().filter(|name| mode(name) == "session").map(str::to_owned).collect())
+        let names = rows.iter().filter_map(|row| row.get("name")).filter(|name| is_ours(name, config));
+        Ok(names.filter(|name| mode(name) == "session").map(str::to_owned).collect())
     }
 
     /// Returns when PgBouncer has closed the connection, for example because it ended.
     pub async fn closed(&mut self) {
         let _ = self.connection.join_next().await;
     }
+}
+
+/// True if this row of `SHOW DATABASES` is paused by its name.
+fn is_paused(row: &SimpleQueryRow) -> bool {
+    row.get("paused") == Some("1")
 }
 
 /// True if this database leads to this cluster. One of the names is the console itself.
@@ -181,6 +214,6 @@ pub fn for_each_database(command: &str, config: &PgBouncerConfig) -> Vec<String>
 }
 
 /// Returns the command for one database.
-pub fn with_name(command: &str, database: &str) -> String {
+fn with_name(command: &str, database: &str) -> String {
     format!("{command} \"{}\"", database.replace('"', "\"\""))
 }

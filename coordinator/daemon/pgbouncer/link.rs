@@ -62,6 +62,14 @@ pub struct PgBouncerLink {
     log_limit: RateLimit,
 }
 
+impl Drop for PgBouncerLink {
+    /// The settings have changed, so the problems with the old ones are over.
+    fn drop(&mut self) {
+        self.retries.succeeded(&self.address_name());
+        self.retries.succeeded(&self.pause_name());
+    }
+}
+
 impl PgBouncerLink {
     pub fn new(
         config: PgBouncerConfig,
@@ -85,13 +93,23 @@ impl PgBouncerLink {
         }
     }
 
+    /// The name of this work in the list of retries.
+    fn address_name(&self) -> String {
+        format!("lead the clients of PgBouncer at {} to the primary", self.address)
+    }
+
+    /// The name of a wrong database in the same list.
+    fn pause_name(&self) -> String {
+        format!("pause each database of PgBouncer at {}", self.address)
+    }
+
     /// Follows the state of the local server until the settings change.
     pub async fn follow(
         mut self,
         mut state: watch::Receiver<PgBouncerState>,
         unpaused: watch::Sender<BTreeSet<String>>,
     ) {
-        let what = format!("lead the clients of PgBouncer at {} to the primary", self.address);
+        let what = self.address_name();
         loop {
             let now = state.borrow_and_update().clone();
             let done = self.step(&now, &state).await;
@@ -146,11 +164,9 @@ impl PgBouncerLink {
         } else if now.server == LocalServerRole::Other {
             self.has_paused = false;
         }
-        // A PgBouncer that was restarted may have an old address again.
-        if now.server == LocalServerRole::Primary
-            && (self.known_start != now.begun
-                || is_new && self.database_with_other_address(&console, name).await?.is_some())
-        {
+        // A PgBouncer that was restarted has read its first file again, with any address or none.
+        let may_be_restarted = is_new && self.config.address != NewAddress::Same;
+        if now.server == LocalServerRole::Primary && (self.known_start != now.begun || may_be_restarted) {
             self.set_address(&console, name, own).await?;
             // If the server is about to stop, its clients must go on waiting.
             let still =
@@ -170,8 +186,9 @@ impl PgBouncerLink {
     /// Lets the clients wait. Otherwise PgBouncer fails to log in, and disconnects them. Returns an open
     /// connection.
     async fn pause_clients(&mut self, console: Console) -> Result<Console, ConsoleError> {
+        let commands = console.pause_commands(&self.config, &[]).await?;
         let mut usable = Some(console);
-        for command in for_each_database("PAUSE", &self.config) {
+        for command in commands {
             let console = match usable.take() {
                 Some(console) => console,
                 None => Console::open(&self.config, &self.address).await?,
@@ -210,12 +227,13 @@ impl PgBouncerLink {
 
     /// Gives PgBouncer the address of the local server.
     async fn set_address(&self, console: &Console, name: &NodeName, own: &Address) -> anyhow::Result<()> {
+        let mut files = "its files".to_owned();
         match &self.config.address {
             // The daemon on PgBouncer's host writes the file, perhaps a moment later.
             NewAddress::Same | NewAddress::File(_) => {}
             NewAddress::ConfigFile(file) => {
-                let file = file.replace("{name}", name.as_str()).replace('\'', "''");
-                console.run(&format!("SET conffile = '{file}'")).await?;
+                files = file.replace("{name}", name.as_str());
+                console.run(&format!("SET conffile = '{}'", files.replace('\'', "''"))).await?;
             }
             NewAddress::Command(line) => {
                 let program = operator_command::program("pgbouncer.command", line)?;
@@ -226,12 +244,12 @@ impl PgBouncerLink {
         }
         let end = Moment::now() + RELOAD_TIMEOUT;
         loop {
-            console.run("RELOAD").await?;
+            console.run("RELOAD").await.with_context(|| format!("look at its log and at {files}"))?;
             // PgBouncer 1.18 reports no error if it cannot read its file.
             let Some(wrong) = self.database_with_other_address(console, name).await? else { return Ok(()) };
             ensure!(
                 Moment::now() < end,
-                "{wrong} and not to {own}, after a RELOAD: look at its log and its files"
+                "{wrong} and not to {own}, after a RELOAD: look at its log and at {files}"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -265,13 +283,14 @@ impl PgBouncerLink {
         console.run(&format!("SET server_login_retry = '{LOGIN_RETRY_SECONDS}'")).await?;
         let delay = usual.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         self.restore = delay.map(|delay| (Moment::now() + delay, usual));
-        let mut refused = console.run_for_each("RECONNECT", &self.config).await?;
-        refused.extend(console.run_for_each("RESUME", &self.config).await?);
+        let mut refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
+        refused.extend(console.resume(&self.config).await?);
         (self.paused, self.is_crash_pause) = (None, false);
+        let advice = "correct pgbouncer.databases in the node's file";
         if let Some(refused) = refused.first() {
-            let about = "correct pgbouncer.databases in the node's file";
-            self.warn(&format!("PgBouncer at {}: {refused}: {about}", self.address));
+            self.warn(&format!("PgBouncer at {}: {refused}: {advice}", self.address));
         }
+        self.retries.state(&self.pause_name(), refused.into_iter().next(), advice);
         let sessions = console.pooled_by_session(&self.config).await?;
         if !sessions.is_empty() {
             self.warn(&session_pooling_warning(&self.address, &sessions));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::{Address, PgBouncerConfig};
 use tokio::task::JoinSet;
 
-use super::console::{Console, ConsoleError, for_each_database, with_name};
+use super::console::{Console, ConsoleError};
 use super::{LocalServerRole, PgBouncers};
 
 /// The stop was refused, because clients kept transactions open (`on_transaction_timeout`).
@@ -73,7 +73,9 @@ impl PgBouncers {
 }
 
 fn warn_not_paused(address: &Address, error: &ConsoleError) {
-    tracing::warn!("PgBouncer at {address} is not paused, so its clients get errors: {error}");
+    tracing::warn!(
+        "PgBouncer at {address} is not paused for all databases, so clients can get errors: {error}"
+    );
 }
 
 /// Opens a connection for each command that pauses a database of this cluster. A `PAUSE` waits for open
@@ -82,15 +84,13 @@ async fn prepare(
     config: &PgBouncerConfig,
     address: &Address,
 ) -> Result<Vec<(Console, String)>, ConsoleError> {
-    let sessions = Console::open(config, address).await?.pooled_by_session(config).await?;
-    let commands: Vec<String> = if sessions.is_empty() {
-        for_each_database("PAUSE", config)
-    } else {
-        // `PAUSE` would wait for the end of each session.
+    let console = Console::open(config, address).await?;
+    // `PAUSE` would wait for the end of each session.
+    let sessions = console.pooled_by_session(config).await?;
+    if !sessions.is_empty() {
         tracing::warn!("{}", session_pooling_warning(address, &sessions));
-        let others = config.databases.keys().filter(|name| !sessions.contains(name));
-        others.map(|name| with_name("PAUSE", name)).collect()
-    };
+    }
+    let commands = console.pause_commands(config, &sessions).await?;
     let mut opening = JoinSet::new();
     for command in commands {
         let (config, address) = (config.clone(), address.clone());
