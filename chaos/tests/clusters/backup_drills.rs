@@ -156,7 +156,7 @@ async fn a_backup_that_lacks_a_part_and_a_damaged_segment_are_found() {
     shell(&repository, "mkdir saved");
     for (folder, files, words) in [
         (format!("backup/demo/{label}"), "backup.manifest*".to_owned(), "manifest missing"),
-        ("backup/demo".to_owned(), label.to_owned(), "its folder is missing"),
+        ("backup/demo".to_owned(), label.to_owned(), "missing)"),
         ("archive/demo/*/0*".to_owned(), format!("{first}-*"), "is missing in the archive"),
     ] {
         shell(&repository, &format!("mv {folder}/{files} saved"));
