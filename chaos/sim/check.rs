@@ -83,7 +83,7 @@ impl World {
             .collect();
         let leading = writers.iter().filter(|(_, daemon, local)| daemon.leads(*local)).count();
         let names: Vec<String> = writers.iter().map(|(name, ..)| name.to_string()).collect();
-        if leading > 1 && !self.excused() {
+        if leading > 1 && !self.is_old_epoch_allowed() {
             self.broken(format!("{} take writes under valid leases", names.join(" and ")));
         }
         if names.len() < 2 {
@@ -92,7 +92,7 @@ impl World {
         }
         let now = self.now;
         let since = *self.checks.both_since.get_or_insert(now);
-        if now.since(since) > OVERLAP && !self.excused() {
+        if now.since(since) > OVERLAP && !self.is_old_epoch_allowed() {
             self.broken(format!("{} took writes side by side for too long", names.join(" and ")));
         }
     }
@@ -159,8 +159,8 @@ impl World {
 
     /// Returns why the cluster is not healthy. Healthy means one leader that takes writes, and all
     /// other members stream.
-    pub fn unwell(&self) -> Option<String> {
-        if let Some(node) = self.nodes.values().find(|node| ends(node)) {
+    pub fn why_unhealthy(&self) -> Option<String> {
+        if let Some(node) = self.nodes.values().find(|node| is_stopping(node)) {
             return Some(format!("the daemon of {} is about to end", node.name));
         }
         let Some(leader) = &self.store.records.leader else {
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// Returns a message if a scheduled switchover is due soon.
-    fn impending(&self) -> Option<String> {
+    fn due_switchover(&self) -> Option<String> {
         let asked = &self.store.records.failover.as_ref()?.value;
         let due: u64 = asked.scheduled_at.as_ref()?.parse().ok()?;
         let now = self.now.0 / 1_000_000_000;
@@ -235,11 +235,11 @@ impl World {
     pub fn converge(&mut self, bound: Duration) {
         self.end_faults();
         let mut ending: Vec<NodeName> =
-            self.nodes.values().filter(|node| ends(node)).map(|node| node.name.clone()).collect();
+            self.nodes.values().filter(|node| is_stopping(node)).map(|node| node.name.clone()).collect();
         let mut left = bound;
         let step = Duration::from_millis(500);
         let mut people = self.now + OPERATOR_DELAY;
-        while let Some(why) = self.unwell().or_else(|| self.impending()) {
+        while let Some(why) = self.why_unhealthy().or_else(|| self.due_switchover()) {
             if left.is_zero() {
                 self.broken(format!("the cluster has not come together within {} s: {why}", bound.as_secs()));
                 return;
@@ -247,7 +247,7 @@ impl World {
             left = left.saturating_sub(step);
             self.run(step);
             if self.now >= people {
-                self.rescue();
+                self.name_new_leader();
                 people = self.now + OPERATOR_DELAY;
             }
             // A daemon that was told to stop before the faults ended is started again.
@@ -258,13 +258,13 @@ impl World {
         }
         // The cluster must stay healthy.
         self.run(Duration::from_secs(20));
-        if let Some(why) = self.unwell() {
+        if let Some(why) = self.why_unhealthy() {
             self.broken(format!("the cluster came together and fell apart again: {why}"));
         }
     }
 }
 
 /// True if the daemon was told to stop.
-fn ends(node: &SimNode) -> bool {
+fn is_stopping(node: &SimNode) -> bool {
     node.daemon.as_ref().is_some_and(|daemon| daemon.ending.is_some())
 }

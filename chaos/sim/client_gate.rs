@@ -30,7 +30,7 @@ impl World {
         (server.writes.epoch, server.commits.closed) = (Some(epoch), closed);
         let Some(log) = server.commits.unread.take() else { return };
         if !closed {
-            self.lets_in(name, &log);
+            self.open_to_clients(name, &log);
             return;
         }
         let mut others = self.nodes.values().filter(|node| node.name != *name);
@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Stores the WAL that clients cannot read yet, before a restart.
-    pub(super) fn keeps_unread(&mut self, name: &NodeName) {
+    pub(super) fn note_unread_wal(&mut self, name: &NodeName) {
         let server = &mut self.node(name).server;
         server.commits.unread = server
             .dir
@@ -50,17 +50,17 @@ impl World {
     }
 
     /// Starts the server again.
-    pub(super) fn starts_again(&mut self, name: &NodeName, epoch: Option<Epoch>, closed: bool) {
+    pub(super) fn restart_server(&mut self, name: &NodeName, epoch: Option<Epoch>, closed: bool) {
         let server = &mut self.node(name).server;
         server.start(true, None);
         (server.writes.epoch, server.commits.closed) = (epoch, closed);
         if let Some(log) = server.commits.unread.take().filter(|_| !closed) {
-            self.lets_in(name, &log);
+            self.open_to_clients(name, &log);
         }
     }
 
     /// From now on clients can read this WAL.
-    fn lets_in(&mut self, name: &NodeName, log: &Wal) {
+    fn open_to_clients(&mut self, name: &NodeName, log: &Wal) {
         let known = self.nodes[name].daemon.as_ref().is_some_and(|daemon| is_strict(&daemon.settings));
         let mine = self.store.records.sync.as_ref().and_then(|sync| sync.value.leader.as_deref());
         if known && is_strict(&self.store.settings) && mine == Some(name.as_str()) {

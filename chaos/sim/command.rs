@@ -52,7 +52,7 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         count.try_into().map_err(std::io::Error::other)
     });
     let tally = parallel::play(asked.from, asked.seeds, asked.minutes, threads?.get());
-    tell(&tally);
+    print_result(&tally);
     let Some((seed, why)) = tally.failed.first_key_value() else {
         let missed = catalogue::missed(&tally.marks).len() + reasons::missed(&tally.shown).len();
         anyhow::ensure!(
@@ -62,8 +62,8 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
         return Ok(());
     };
     let schedule = shrink::shrink(&random_script::script(*seed, asked.minutes), |schedule| {
-        let found = run::live(*seed, schedule, false, None).0.outcome.violations;
-        found.iter().any(|found| why.iter().any(|why| gist(found) == gist(why)))
+        let found = run::run_script(*seed, schedule, false, None).0.outcome.violations;
+        found.iter().any(|found| why.iter().any(|why| summary(found) == summary(why)))
     });
     println!(
         "\nseed {seed}: {}\nthe shortest schedule found that shows it (cargo sim --seed {seed} --schedule FILE):\n{schedule}",
@@ -73,12 +73,12 @@ pub fn run(asked: &SimArgs) -> anyhow::Result<()> {
 }
 
 /// Returns a message without names and numbers, to compare the failures of two scripts.
-fn gist(sentence: &str) -> String {
+fn summary(sentence: &str) -> String {
     let is_said = |word: &&str| !word.contains(|c: char| c.is_ascii_digit());
     sentence.split(' ').filter(is_said).collect()
 }
 
-fn tell(tally: &parallel::SimTotals) {
+fn print_result(tally: &parallel::SimTotals) {
     println!(
         "{} lives, each played twice with the same result: {:.1} cluster-hours under faults and load, {:.0} in each minute of one core",
         tally.lives,
@@ -114,7 +114,7 @@ fn list<S: AsRef<str>>(missed: &[S]) -> String {
 }
 
 fn one(seed: u64, schedule: &str) -> anyhow::Result<()> {
-    let (world, _) = run::live(seed, schedule, true, None);
+    let (world, _) = run::run_script(seed, schedule, true, None);
     println!("{schedule}\n----\n{}", world.transcript.lines.join("\n"));
     anyhow::ensure!(
         world.outcome.violations.is_empty(),

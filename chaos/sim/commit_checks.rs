@@ -61,14 +61,15 @@ pub fn keep(logs: &mut Vec<Wal>, log: &Wal) {
 
 impl World {
     /// Records an acknowledged commit. It must not follow a commit of a later epoch.
-    pub(super) fn told(&mut self, name: &NodeName, log: &Wal, promises: bool) {
+    pub(super) fn note_acknowledged(&mut self, name: &NodeName, log: &Wal, promises: bool) {
         self.checks.commits.commits += 1;
         keep(&mut self.checks.commits.acknowledged, log);
         // In pause a server runs without a lease. After the pause it may run until the daemon knows
         // that and has stopped it.
         let node = &self.nodes[name];
         let pauses = node.daemon.as_ref().is_some_and(|daemon| daemon.settings.pause);
-        let rests = !self.has_lease(name) && (pauses || node.server.writes.unwatched && self.excused());
+        let rests =
+            !self.has_lease(name) && (pauses || node.server.writes.unwatched && self.is_old_epoch_allowed());
         if promises && !self.store.settings.pause && !rests {
             keep(&mut self.checks.commits.promised, log);
         }
@@ -81,7 +82,8 @@ impl World {
             // know to be over.
             Some((newest, who)) if *newest > epoch && self.checks.commits.is_its_own(name, who) => {}
             Some((newest, _))
-                if *newest > epoch && (self.excused() || unwatched || self.has_unnoticed_list(name)) =>
+                if *newest > epoch
+                    && (self.is_old_epoch_allowed() || unwatched || self.has_unnoticed_list(name)) =>
             {
                 self.checks.commits.late += 1;
             }
@@ -98,7 +100,7 @@ impl World {
 
     /// Allows writes of an older epoch for this time, because the test broke an assumption of the
     /// lease (reliability 6.6).
-    pub(super) fn excuse(&mut self, span: Duration) {
+    pub(super) fn allow_old_epoch(&mut self, span: Duration) {
         let until = self.now + span;
         self.checks.commits.excused =
             Some(self.checks.commits.excused.map_or(until, |before| before.max(until)));
@@ -106,7 +108,7 @@ impl World {
 
     /// Handles a new leader after the store lost its data. If no reachable node knows the old
     /// history, commits that the new leader lacks count as lost.
-    pub(super) fn ignorance(&mut self, name: &NodeName) {
+    pub(super) fn after_store_loss(&mut self, name: &NodeName) {
         let Some(claimed) =
             self.checks.commits.forgot.filter(|claimed| self.nodes[name].known().timeline < *claimed)
         else {
@@ -120,12 +122,12 @@ impl World {
         if self.nodes.values().any(|other| tells(&other)) {
             return;
         }
-        self.lacks(name);
+        self.forget_missing_commits(name);
         self.checks.commits.ignorant = Some(name.clone());
     }
 
     /// Removes commits that this node lacks from those that must not be lost.
-    fn lacks(&mut self, name: &NodeName) {
+    fn forget_missing_commits(&mut self, name: &NodeName) {
         if let Some(dir) = &self.nodes[name].server.dir {
             let wal = dir.wal.clone();
             self.checks.commits.promised.retain(|written| written.is_part_of(&wal));
@@ -135,18 +137,18 @@ impl World {
     /// Handles a leader that continues after its whole host, including the clock, was suspended
     /// while another member led. Its new commits are lost when that member returns. If the store
     /// lost its data too, no node can detect this.
-    pub(super) fn outlives(&mut self, name: &NodeName) {
+    pub(super) fn after_suspension(&mut self, name: &NodeName) {
         let Some(epoch) = self.node(name).server.writes.outlived.take() else { return };
         let mut others = self.nodes.values().filter(|node| node.name != *name);
         let beyond = others.any(|other| other.known().led.is_some_and(|led| led > epoch));
         self.node(name).server.writes.beyond |= beyond;
         if beyond && self.checks.commits.forgot.is_some() {
-            self.lacks(name);
+            self.forget_missing_commits(name);
         }
     }
 
     /// True if the test has recently broken an assumption of the lease.
-    pub(super) fn excused(&self) -> bool {
+    pub(super) fn is_old_epoch_allowed(&self) -> bool {
         self.store.settings.pause || self.checks.commits.excused.is_some_and(|until| self.now <= until)
     }
 
@@ -260,7 +262,7 @@ impl World {
 
     /// Handles a new cluster. If the store lists no other cluster and no member with data can be
     /// asked, old commits do not count.
-    pub(super) fn begins_anew(&mut self, name: &NodeName) {
+    pub(super) fn on_new_cluster(&mut self, name: &NodeName) {
         let tells = |node: &SimNode| {
             let awake = node.daemon.is_some() && node.stopped.daemon.is_none() && node.stopped.host.is_none();
             let listed = self.store.records.members.contains_key(&node.name);

@@ -228,14 +228,14 @@ impl World {
             {
                 self.hit("F67");
             }
-            (Task::Promote { .. }, None) => self.mark_twins(name),
+            (Task::Promote { .. }, None) => self.mark_same_timeline_number(name),
             _ => {}
         }
     }
 
     /// F103: two nodes have different timelines with the same number. F102: they have different
     /// timelines with the same parent.
-    fn mark_twins(&mut self, name: &NodeName) {
+    fn mark_same_timeline_number(&mut self, name: &NodeName) {
         let Some(mine) = self.nodes[name].server.dir.as_ref().map(|dir| dir.wal.clone()) else { return };
         let mut rows = Vec::new();
         for node in self.nodes.values().filter(|node| node.name != *name) {

@@ -16,7 +16,7 @@ impl World {
     }
 
     /// Returns the result of the check before the server is stopped.
-    pub(super) fn consent(&self, name: &NodeName) -> ReinitCheck {
+    pub(super) fn check_reinitialize(&self, name: &NodeName) -> ReinitCheck {
         let leader = self.store.records.leader.as_ref().map(|leader| leader.name.clone());
         if self.nodes[name].faults.refused {
             return ReinitCheck::Refused(AT_RISK.into());

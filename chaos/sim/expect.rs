@@ -49,6 +49,7 @@ impl World {
             }
             _ => return Err("unknown expectation".into()),
         };
-        met.then_some(()).ok_or_else(|| format!("it is not so; leader: {leader:?}, {:?}", self.unwell()))
+        met.then_some(())
+            .ok_or_else(|| format!("it is not so; leader: {leader:?}, {:?}", self.why_unhealthy()))
     }
 }

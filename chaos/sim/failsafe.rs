@@ -16,7 +16,7 @@ use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::Traffic;
 use super::node::SimDaemon;
-use super::{ANSWER, TIMEOUT, World};
+use super::{ANSWER_DELAY, TIMEOUT, World};
 
 /// A question from a leader or a candidate to a member, and the time of the answer.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ const VOTE_TTLS: u32 = 4;
 
 impl SimDaemon {
     /// Returns the record that this leader wrote, if the watched view does not show it yet.
-    pub fn unseen(&self) -> Vec<FailsafeVoters> {
+    pub fn pending_record(&self) -> Vec<FailsafeVoters> {
         let written = self.failsafe.written.iter();
         let unseen = written
             .filter(|(revision, _)| self.store.view.as_ref().is_none_or(|view| view.revision < *revision));
@@ -48,24 +48,24 @@ impl SimDaemon {
 
 impl World {
     /// The leader asks the members if it may continue.
-    pub(super) fn seek_leave(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
+    pub(super) fn request_promises(&mut self, name: &NodeName, names: &BTreeSet<NodeName>) {
         let sent = self.now;
         let daemon = self.daemon(name);
         let (Some(held), span) = (daemon.lease.held, daemon.settings.ttl) else { return };
         let asked = MemberPromise { epoch: held.epoch, sent, span, forgetful: false };
-        names.iter().for_each(|who| self.ask_leave(name, who, asked, false));
+        names.iter().for_each(|who| self.request_promise(name, who, asked, false));
     }
 
     /// A candidate asks the members, and itself, for their votes.
-    pub(super) fn seek_votes(&mut self, name: &NodeName, names: &BTreeSet<NodeName>, epoch: Epoch) {
+    pub(super) fn request_votes(&mut self, name: &NodeName, names: &BTreeSet<NodeName>, epoch: Epoch) {
         let (span, sent) = (self.daemon(name).settings.ttl * VOTE_TTLS, self.now);
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
-        names.iter().for_each(|who| self.ask_leave(name, who, asked, true));
+        names.iter().for_each(|who| self.request_promise(name, who, asked, true));
     }
 
-    fn ask_leave(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
+    fn request_promise(&mut self, name: &NodeName, who: &NodeName, asked: MemberPromise, votes: bool) {
         let heard = name == who || self.passes(Traffic::Rest, name, who);
-        let after = if heard { ANSWER + self.jitter(30) } else { TIMEOUT };
+        let after = if heard { ANSWER_DELAY + self.jitter(30) } else { TIMEOUT };
         let (now, local, forgetful) = (self.now, self.clock(name), self.nodes[who].config.forgetful);
         let daemon = self.daemon(name);
         let none =
@@ -82,14 +82,14 @@ impl World {
     }
 
     /// Handles the answers that are due. Returns true if there were any.
-    pub(super) fn leaves_arrive(&mut self, name: &NodeName) -> bool {
+    pub(super) fn receive_answers(&mut self, name: &NodeName) -> bool {
         let now = self.now;
         let due: Vec<SimFailsafeRequest> =
             self.daemon(name).failsafe.questions.extract_if(.., |question| question.due <= now).collect();
         for SimFailsafeRequest { who, given, votes, .. } in &due {
             let said = match votes {
                 true => self.answer_vote(name, who, given),
-                false => self.answer_leave(name, who, given),
+                false => self.answer_leader(name, who, given),
             };
             let local = self.clock(name);
             let at = self.nodes[who].member().wal.xlog_location;
@@ -106,7 +106,7 @@ impl World {
         !due.is_empty()
     }
 
-    fn answer_leave(&mut self, leader: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
+    fn answer_leader(&mut self, leader: &NodeName, who: &NodeName, asked: &MemberPromise) -> FailsafeReply {
         let heard = self.passes(Traffic::Rest, leader, who) && self.nodes[who].stopped.daemon.is_none();
         let (local, asking) = (self.clock(who), self.nodes[leader].timeline());
         let until = local + asked.span;
@@ -160,7 +160,7 @@ impl World {
     }
 
     /// Enough members have promised, so the leader continues.
-    pub(super) fn go_on(
+    pub(super) fn extend_lease(
         &mut self,
         name: &NodeName,
         epoch: Epoch,
@@ -179,7 +179,7 @@ impl World {
         daemon.lease.held =
             Some(HeldLease { soft: held.soft.max(soft), hard: held.hard.max(granted.hard), ..held });
         daemon.failsafe.allowed_until = Some((epoch, soft));
-        self.tell_fencer(name, sent, granted.hard);
+        self.send_deadline(name, sent, granted.hard);
     }
 
     /// Ends the promises after the leader has released the lease. A member that cannot be reached
@@ -195,7 +195,7 @@ impl World {
 
     /// Returns until when a leader without a leader key may continue, if no other member has the
     /// key.
-    pub(super) fn leave_ends(&mut self, name: &NodeName) -> Moment {
+    pub(super) fn failsafe_deadline(&mut self, name: &NodeName) -> Moment {
         let vacant = self.store.records.leader.is_none();
         let daemon = self.daemon(name);
         let ends = daemon
@@ -239,7 +239,7 @@ impl World {
 
     /// An operator names a leader that is not in the record. First checks that no member of the
     /// record still takes writes without the store (docs/src/concepts/failsafe.md).
-    pub(super) fn makes_sure(&self, named: &str) -> Result<(), String> {
+    pub(super) fn confirm_named_leader(&self, named: &str) -> Result<(), String> {
         let record = self.store.records.failsafe.iter().flat_map(BTreeMap::keys);
         let unaware = |name: &&NodeName| {
             self.nodes.get(name).is_some_and(|node| node.server.writable()) && !self.connected(name)

@@ -13,7 +13,7 @@ use super::random::RandomPurpose;
 use super::script::{duration, position};
 use super::script_commands::{CommandResult, known};
 use super::suspended::SuspendedParts;
-use super::{WATCH, World};
+use super::{WATCH_DELAY, World};
 
 /// Maximum time of an election in the store, in milliseconds.
 const ELECTION: u64 = 2500;
@@ -26,7 +26,7 @@ impl World {
             ["store", "up"] => self.store_returns(),
             ["wipe-store"] => self.wipe_store(),
             ["delete-leader-key"] => {
-                self.excuse(self.store.longest());
+                self.allow_old_epoch(self.store.longest());
                 self.store.records.leader = None;
                 self.store.commit();
             }
@@ -49,7 +49,7 @@ impl World {
                     self.hit("F74");
                     self.checks.commits.forgot = self.checks.commits.forgot.max(Some(claimed));
                     self.checks.commits.restored = true;
-                    self.excuse(self.store.longest());
+                    self.allow_old_epoch(self.store.longest());
                 }
             }
             ["deafen", from, to] => {
@@ -64,7 +64,7 @@ impl World {
 
     fn overwrite(&mut self, name: &str) -> CommandResult {
         let (name, revision) = (known(self, name)?, self.store.commit());
-        self.excuse(self.store.longest());
+        self.allow_old_epoch(self.store.longest());
         self.store.records.leader = Some(Leader { name, epoch: Epoch(revision.0), revision, lease: 0 });
         Ok(())
     }
@@ -95,7 +95,7 @@ impl World {
                     fencer.stopped = Some(now);
                 }
             }
-            ("continue", []) => self.goes_on(name),
+            ("continue", []) => self.continue_daemon(name),
             ("sleep", [span]) => return Some(self.sleep(name, span, false)),
             ("halt", [span]) => return Some(self.sleep(name, span, true)),
             ("slew", [millionths]) => match millionths.parse() {
@@ -190,7 +190,7 @@ impl World {
     }
 
     /// All parts of a daemon continue, and a missing fencer is started again.
-    pub(super) fn goes_on(&mut self, name: &NodeName) {
+    pub(super) fn continue_daemon(&mut self, name: &NodeName) {
         let now = self.now;
         let node = self.node(name);
         let was = node.stopped.daemon.take().or(node.stopped.lease.take()).or(node.stopped.main_loop.take());
@@ -239,7 +239,7 @@ impl World {
             // No clock of the host shows the suspension (reliability 6.3). It continues for the
             // rest of its lease.
             let left = held.map_or(Duration::ZERO, |held| held.hard.since(self.clock(name)));
-            self.excuse(self.store.longest().max(left) + Duration::from_millis(200));
+            self.allow_old_epoch(self.store.longest().max(left) + Duration::from_millis(200));
             self.hit("F41");
         } else if led && slept >= self.store.settings.ttl {
             self.hit("F40");
@@ -253,7 +253,7 @@ impl World {
         let (late, now) = (span < self.store.faults.watch_delay, self.now);
         self.store.faults.watch_delay = span;
         for daemon in self.nodes.values_mut().filter_map(|node| node.daemon.as_mut()).filter(|_| late) {
-            daemon.store.view_due = daemon.store.view_due.map(|due| due.min(now + WATCH));
+            daemon.store.view_due = daemon.store.view_due.map(|due| due.min(now + WATCH_DELAY));
             daemon.cycle.step_times.clear();
         }
     }
@@ -276,7 +276,7 @@ impl World {
             *at = dcs::Moment(at.0.saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(0)));
         };
         self.store.leases.expiry.values_mut().for_each(back);
-        self.excuse(self.store.longest());
+        self.allow_old_epoch(self.store.longest());
         self.hit("F47");
     }
 
@@ -291,7 +291,7 @@ impl World {
             if let Some(told) = self.store.end(session) {
                 self.say("store", &told);
             }
-            self.excuse(self.store.longest());
+            self.allow_old_epoch(self.store.longest());
             self.store.leases.revoked = Some(session);
             self.hit("F77");
             if self.store.faults.back.is_some() || !self.store.up {
@@ -329,7 +329,7 @@ impl World {
     }
 
     fn wipe_store(&mut self) {
-        self.excuse(self.store.longest());
+        self.allow_old_epoch(self.store.longest());
         self.store.records.leader = None;
         self.store.records.members.clear();
         self.store.leases.expiry.clear();

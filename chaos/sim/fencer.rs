@@ -12,11 +12,11 @@ use super::injected::InjectedBug;
 use super::remote_fencing::SimRemotePort;
 
 /// How long the daemon may run without a fencer.
-const UNGUARDED: Duration = Duration::from_secs(1);
+const NO_FENCER_GRACE: Duration = Duration::from_secs(1);
 /// Maximum delay of the fencer, in milliseconds.
 const LATENCY: u64 = 40;
 /// How much later an injected fault closes the port.
-const FAR: Duration = Duration::from_secs(60);
+const INJECTED_DELAY: Duration = Duration::from_secs(60);
 
 /// State of a fencer.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +33,7 @@ pub struct SimFencer {
 
 impl World {
     /// Sends a deadline to the fencer. `sent` and `hard` use the host's clock.
-    pub(super) fn tell_fencer(&mut self, name: &NodeName, sent: Moment, hard: Moment) {
+    pub(super) fn send_deadline(&mut self, name: &NodeName, sent: Moment, hard: Moment) {
         let now = self.now;
         let late = self.jitter(LATENCY);
         let node = self.node(name);
@@ -49,7 +49,8 @@ impl World {
 
     /// Sets when the kernel closes the port of Postgres. In pause there is no firewall.
     fn set_firewall(&mut self, name: &NodeName) {
-        let extra = if self.planted == Some(InjectedBug::PortStaysOpen) { FAR } else { Duration::ZERO };
+        let extra =
+            if self.planted == Some(InjectedBug::PortStaysOpen) { INJECTED_DELAY } else { Duration::ZERO };
         let node = self.node(name);
         let pause = node.daemon.as_ref().is_none_or(|daemon| daemon.settings.pause);
         if let Some(fencer) = node.fencer.as_ref().filter(|fencer| fencer.stopped.is_none()) {
@@ -58,9 +59,9 @@ impl World {
     }
 
     /// Shortens the fencer's deadline to `hard` at the latest, counted from `sent`.
-    pub(super) fn bound_fencer(&mut self, name: &NodeName, sent: Moment, hard: Moment) {
+    pub(super) fn shorten_deadline(&mut self, name: &NodeName, sent: Moment, hard: Moment) {
         let before = self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires);
-        self.tell_fencer(name, sent, hard);
+        self.send_deadline(name, sent, hard);
         if let Some(fencer) = &mut self.node(name).fencer {
             fencer.fires = fencer.fires.min(before);
         }
@@ -124,7 +125,7 @@ impl World {
         }
         if let Some(held) = held {
             let local = self.clock(name);
-            self.tell_fencer(name, local, held.hard);
+            self.send_deadline(name, local, held.hard);
         }
     }
 
@@ -134,12 +135,12 @@ impl World {
     }
 
     /// Replaces a fencer that has ended or has not answered for a second.
-    pub(super) fn keep_fencer(&mut self, name: &NodeName) {
+    pub(super) fn supervise_fencer(&mut self, name: &NodeName) {
         let now = self.now;
         let node = &self.nodes[name];
         let gone = match &node.fencer {
             None => true,
-            Some(fencer) => fencer.stopped.is_some_and(|since| now.since(since) >= UNGUARDED),
+            Some(fencer) => fencer.stopped.is_some_and(|since| now.since(since) >= NO_FENCER_GRACE),
         };
         if gone && !node.faults.unfenceable {
             self.new_fencer(name);
@@ -148,12 +149,12 @@ impl World {
 
     /// Returns why this node must not lead if it has no fencer.
     pub(super) fn withheld_for_want_of_a_fencer(&mut self, name: &NodeName) -> Option<String> {
-        let span = self.unguarded(name).filter(|_| self.planted != Some(InjectedBug::NoFencer))?;
-        (span >= UNGUARDED).then(|| "there is no fencer".to_owned())
+        let span = self.time_without_fencer(name).filter(|_| self.planted != Some(InjectedBug::NoFencer))?;
+        (span >= NO_FENCER_GRACE).then(|| "there is no fencer".to_owned())
     }
 
     /// Returns how long the daemon has had no working fencer.
-    pub(super) fn unguarded(&mut self, name: &NodeName) -> Option<Duration> {
+    pub(super) fn time_without_fencer(&mut self, name: &NodeName) -> Option<Duration> {
         let now = self.now;
         let alive = self.nodes[name].fencer.as_ref().is_some_and(|fencer| fencer.stopped.is_none());
         let daemon = self.daemon(name);

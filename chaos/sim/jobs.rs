@@ -17,7 +17,7 @@ use super::server::{RECOVERY_RATE, SimDataDir, Wal, WalBranch};
 const WAL_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the name of a job in scripts.
-pub fn word(task: &Task) -> &'static str {
+pub fn script_name(task: &Task) -> &'static str {
     match task {
         Task::Initdb => "initdb",
         Task::FirstStart { .. } => "first-start",
@@ -44,13 +44,13 @@ pub fn word(task: &Task) -> &'static str {
 impl World {
     pub(super) fn duration(&mut self, name: &NodeName, task: &Task) -> Duration {
         let node = &self.nodes[name];
-        if let Some(slow) = node.faults.slow_jobs.get(word(task)) {
+        if let Some(slow) = node.faults.slow_jobs.get(script_name(task)) {
             return *slow;
         }
         if self.refuses(name, task) {
             return Duration::from_millis(100);
         }
-        if self.lingers(name, task) {
+        if self.waits_for_standby(name, task) {
             return WAL_SENDER_TIMEOUT;
         }
         let recover = node.server.dir.as_ref().map_or(0, |dir| dir.to_recover) * 1000 / RECOVERY_RATE;
@@ -79,8 +79,8 @@ impl World {
     /// Applies the changes at the start of a job.
     pub(super) fn job_begins(&mut self, name: &NodeName, task: &Task) {
         self.check_begin(name, task);
-        if self.lingers(name, task) {
-            self.linger(name);
+        if self.waits_for_standby(name, task) {
+            self.begin_wait_for_standby(name);
         }
         let node = self.node(name);
         match task {
@@ -102,7 +102,7 @@ impl World {
             }
             // The server stops first; this is short.
             Task::Restart { .. } | Task::CopySlots { .. } => {
-                self.keeps_unread(name);
+                self.note_unread_wal(name);
                 self.stop_cleanly(name);
                 self.node(name).server.down = Some(self.clock(name));
             }
@@ -113,16 +113,16 @@ impl World {
     /// Applies the result of a finished job, or returns why it failed.
     pub(super) fn job_ends(&mut self, name: &NodeName, task: &Task) -> Result<(), String> {
         let fails = &mut self.node(name).faults.failing_jobs;
-        if let Some(at) = fails.iter().position(|wanted| wanted == word(task)) {
+        if let Some(at) = fails.iter().position(|wanted| wanted == script_name(task)) {
             fails.remove(at);
-            return Err(format!("{} failed, as the script says", word(task)));
+            return Err(format!("{} failed, as the script says", script_name(task)));
         }
         if self.refuses(name, task) {
             return Err(AT_RISK.into());
         }
         match task {
             Task::Initdb => {
-                self.begins_anew(name);
+                self.on_new_cluster(name);
                 self.mints += 1;
                 let id = SystemId(7000 + self.mints);
                 let dir = SimDataDir { marker: Some(Unfinished::Bootstrap), ..empty(id) };
@@ -131,7 +131,7 @@ impl World {
             Task::FirstStart { epoch } => return self.first_start(name, *epoch),
             Task::StartStandby { upstream } => self.start_standby(name, upstream.clone())?,
             Task::RestartInPlace { epoch, closed } => {
-                self.unless_doomed(name)?;
+                self.fail_if_injected(name)?;
                 self.starts_in_place(name, *epoch, *closed);
             }
             Task::Promote { .. } => return self.promoted(name),
@@ -182,9 +182,9 @@ impl World {
                     if let Some(held) = held
                         && !self.daemon(name).settings.pause
                     {
-                        self.proof(name, held.epoch)?;
+                        self.prove_lease(name, held.epoch)?;
                     }
-                    self.starts_again(name, held.map(|held| held.epoch), *closed);
+                    self.restart_server(name, held.map(|held| held.epoch), *closed);
                 }
             },
         }
@@ -192,7 +192,7 @@ impl World {
     }
 
     fn first_start(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {
-        self.unless_doomed(name)?;
+        self.fail_if_injected(name)?;
         let server = &mut self.node(name).server;
         server.start(true, None);
         server.writes.epoch = Some(epoch);
@@ -211,8 +211,8 @@ impl World {
         else {
             return;
         };
-        let proof = self.proof(name, *epoch);
-        let fails = self.nodes[name].faults.failing_jobs.iter().any(|wanted| wanted == word(task));
+        let proof = self.prove_lease(name, *epoch);
+        let fails = self.nodes[name].faults.failing_jobs.iter().any(|wanted| wanted == script_name(task));
         let ends = self.daemon(name).job.as_ref().map(|(_, ends)| *ends);
         let server = &mut self.node(name).server;
         server.faults.start_error = proof.err();
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    fn unless_doomed(&mut self, name: &NodeName) -> Result<(), String> {
+    fn fail_if_injected(&mut self, name: &NodeName) -> Result<(), String> {
         self.node(name).server.faults.start_error.take().map_or(Ok(()), Err)
     }
 
@@ -251,7 +251,7 @@ impl World {
         server.writes.epoch = Some(epoch);
         server.standby.unreplayed = 0;
         let next = self.store.records.leader.as_ref().filter(|leader| leader.epoch > epoch);
-        if let Some(next) = next.filter(|_| !self.excused() && !self.nodes[name].is_unfenced()) {
+        if let Some(next) = next.filter(|_| !self.is_old_epoch_allowed() && !self.nodes[name].is_unfenced()) {
             self.broken(format!("{name} takes writes after {} took the lease", next.name));
         }
         if self.nodes[name].daemon.is_none() || self.nodes[name].stopped.daemon.is_some() {
@@ -260,7 +260,7 @@ impl World {
     }
 
     fn promoted(&mut self, name: &NodeName) -> Result<(), String> {
-        self.unless_doomed(name)?;
+        self.fail_if_injected(name)?;
         let server = &self.nodes[name].server;
         if !server.answers() {
             return Err("the server does not answer".into());
@@ -270,12 +270,12 @@ impl World {
 
     /// Checks with a transaction that this node still holds the lease, before a server takes
     /// writes.
-    fn proof(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {
+    fn prove_lease(&mut self, name: &NodeName, epoch: Epoch) -> Result<(), String> {
         if self.planted == Some(InjectedBug::ProofSkipped) {
             return Ok(());
         }
         let connected = self.connected(name);
-        if self.unguarded(name).is_some() && self.planted != Some(InjectedBug::NoFencer) {
+        if self.time_without_fencer(name).is_some() && self.planted != Some(InjectedBug::NoFencer) {
             return Err("there is no fencer".into());
         }
         let ours = self
@@ -319,7 +319,7 @@ impl World {
             && let Some(dir) = &mut self.node(name).server.dir
         {
             dir.shutdown_checkpoint();
-            self.pump_all();
+            self.deliver_all_wal();
             let server = &mut self.node(name).server;
             server.process = ProcessState::Gone;
             server.standby.streaming = false;

@@ -8,10 +8,10 @@ use coordinator::HeldLease;
 use dcs::{Epoch, Lsn, Moment, Revision};
 
 use super::injected::InjectedBug;
-use super::{WATCH, World};
+use super::{WATCH_DELAY, World};
 
 /// Timeout of one request to the store.
-const ROUND: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the deadlines after a renewal that was sent at `sent`, as the daemon computes them
 /// (reliability 6.1).
@@ -54,7 +54,7 @@ impl World {
     /// Runs the lease thread. Returns true if the node should start a cycle.
     pub(super) fn renew(&mut self, name: &NodeName) -> bool {
         let mut woken = self.deadline(name);
-        self.keep_fencer(name);
+        self.supervise_fencer(name);
         let now = self.now;
         let daemon = self.daemon(name);
         if daemon.lease.in_flight.is_none() && daemon.lease.renew_due <= now {
@@ -62,7 +62,7 @@ impl World {
         }
         self.arrive(name);
         if let Some(flight) = self.daemon(name).lease.in_flight.take_if(|flight| flight.returns <= now) {
-            woken |= self.credit(name, &flight);
+            woken |= self.handle_answer(name, &flight);
         }
         woken
     }
@@ -90,22 +90,22 @@ impl World {
                 self.forget_session(name, local);
             }
         }
-        let (there, back) = (self.trip(name), self.trip(name));
+        let (there, back) = (self.delay_to_store(name), self.delay_to_store(name));
         let [mut heard, mut answered] =
             [self.hears(name.as_str(), "store"), self.hears("store", name.as_str())];
         heard &= self.store.up && there.is_some();
         answered &= back.is_some();
         let (there, back) = (there.unwrap_or_default(), back.unwrap_or_default());
-        let whole = heard && answered && there + back < ROUND;
+        let whole = heard && answered && there + back < REQUEST_TIMEOUT;
         let flight = RenewalInFlight {
             sent: local,
             arrives: heard.then_some(now + there),
-            returns: if whole { now + there + back } else { now + ROUND },
+            returns: if whole { now + there + back } else { now + REQUEST_TIMEOUT },
             reply: None,
             lost: !whole,
         };
         if !whole {
-            self.daemon(name).lease.renew_due = now + ROUND;
+            self.daemon(name).lease.renew_due = now + REQUEST_TIMEOUT;
         }
         if !heard && !self.chances.are_there() {
             // Without randomness nothing takes time, not even a timeout.
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Handles the answer to a renewal, or its timeout.
-    fn credit(&mut self, name: &NodeName, flight: &RenewalInFlight) -> bool {
+    fn handle_answer(&mut self, name: &NodeName, flight: &RenewalInFlight) -> bool {
         let (now, local) = (self.now, self.clock(name));
         let forever = self.planted == Some(InjectedBug::LeaseForEver);
         let daemon = self.daemon(name);
@@ -172,7 +172,7 @@ impl World {
         let back = !daemon.store.reachable && daemon.store.view.is_some();
         let mut woken = !daemon.store.reachable;
         if daemon.lease.session != reply.session || !daemon.store.reachable {
-            daemon.store.view_due = Some(now + WATCH);
+            daemon.store.view_due = Some(now + WATCH_DELAY);
         }
         if daemon.lease.session != reply.session {
             daemon.store.published = None;
@@ -191,9 +191,9 @@ impl World {
             let granted = authority(ttl, flight.sent, held.epoch, held.revision);
             let hard = held.hard.max(granted.hard);
             daemon.lease.held = Some(HeldLease { soft: held.soft.max(granted.soft), hard, ..held });
-            self.tell_fencer(name, flight.sent, hard);
+            self.send_deadline(name, flight.sent, hard);
         } else if held.soft > local {
-            let until = self.leave_ends(name);
+            let until = self.failsafe_deadline(name);
             self.forget_session(name, until);
             woken = true;
         }
@@ -217,7 +217,7 @@ impl World {
     }
 
     /// Shortens the deadlines before the leader key moves to a session with a shorter `ttl`.
-    pub(super) fn bound(&mut self, name: &NodeName, ttl: Duration) {
+    pub(super) fn shorten_deadlines(&mut self, name: &NodeName, ttl: Duration) {
         if self.planted == Some(InjectedBug::LongerDeadline) {
             return;
         }
@@ -226,7 +226,7 @@ impl World {
         let most = authority(ttl, local, held.epoch, held.revision);
         if most.hard < held.hard {
             (held.soft, held.hard) = (held.soft.min(most.soft), most.hard);
-            self.bound_fencer(name, local, most.hard);
+            self.shorten_deadline(name, local, most.hard);
         }
     }
 

@@ -69,15 +69,15 @@ pub use steps::variant;
 use store::SimStore;
 
 /// Delay of a watch event from the store.
-const WATCH: Duration = Duration::from_millis(2);
+const WATCH_DELAY: Duration = Duration::from_millis(2);
 /// Delay of an answer from a member.
-const ANSWER: Duration = Duration::from_millis(5);
+const ANSWER_DELAY: Duration = Duration::from_millis(5);
 /// Timeout for a member that cannot be reached.
 const TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval between cycles if nothing happened.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay until the next cycle after a step was done.
-const SOON: Duration = Duration::from_millis(3);
+const NEXT_CYCLE_DELAY: Duration = Duration::from_millis(3);
 
 /// The simulated cluster.
 #[derive(Debug, Default)]
@@ -280,7 +280,7 @@ impl World {
             self.promote_unattended(name);
             let stopped = self.nodes[name].stopped.daemon.is_some();
             if self.nodes[name].daemon.is_some() && !stopped {
-                self.attend(name);
+                self.run_daemon(name);
             }
         }
         self.clients();
@@ -289,7 +289,7 @@ impl World {
 
     /// Handles the direct results of the last event: replication, watches and checks.
     fn settle(&mut self) {
-        self.pump();
+        self.deliver_wal();
         self.acknowledge();
         self.listen();
         let revision = self.store.revision;
@@ -300,7 +300,7 @@ impl World {
                     && daemon.store.view.as_ref().is_none_or(|view| view.revision.0 < revision)
             });
             if late && self.connected(name) {
-                let due = self.now + WATCH + self.jitter(20) + self.store.faults.watch_delay;
+                let due = self.now + WATCH_DELAY + self.jitter(20) + self.store.faults.watch_delay;
                 self.daemon(name).store.view_due = Some(due);
             }
         }
@@ -308,13 +308,13 @@ impl World {
     }
 
     /// Runs one daemon: received messages, lease, job and cycle.
-    fn attend(&mut self, name: &NodeName) {
+    fn run_daemon(&mut self, name: &NodeName) {
         let now = self.now;
         let mut woken = self.nodes[name].stopped.lease.is_none() && self.renew(name);
         if self.nodes[name].stopped.main_loop.is_some() {
             return;
         }
-        woken |= self.arrivals(name) | self.leaves_arrive(name);
+        woken |= self.arrivals(name) | self.receive_answers(name);
         let daemon = self.daemon(name);
         if let Some((job, _)) = daemon.job.take_if(|(_, ends)| *ends <= now) {
             let failure = self.job_ends(name, &job.task).err();
@@ -344,11 +344,11 @@ impl World {
             let (view, settings) = (self.store.view(), self.store.settings.clone());
             if self.daemon(name).settings.pause && !settings.pause {
                 // After a pause, two servers may take writes until one has stopped.
-                self.excuse(settings.ttl);
+                self.allow_old_epoch(settings.ttl);
             }
             let before = self.daemon(name).settings.ttl;
             if settings.ttl < before {
-                self.bound(name, settings.ttl);
+                self.shorten_deadlines(name, settings.ttl);
             }
             if settings.ttl != before {
                 self.daemon(name).lease.renew_due = now;

@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Returns the delay of a message between this node and the store. `None` if it is lost.
-    pub(crate) fn trip(&mut self, name: &NodeName) -> Option<Duration> {
+    pub(crate) fn delay_to_store(&mut self, name: &NodeName) -> Option<Duration> {
         if !self.chances.are_there() {
             return Some(Duration::ZERO);
         }
@@ -72,12 +72,12 @@ impl World {
     }
 
     /// Returns the result of a write request from this node to the store.
-    pub(crate) fn fate(&mut self, name: &NodeName) -> WriteDelivery {
+    pub(crate) fn write_result(&mut self, name: &NodeName) -> WriteDelivery {
         if !self.store.up || !self.hears(name.as_str(), "store") {
             return WriteDelivery::Lost;
         }
-        let there = self.trip(name).is_some();
-        let back = self.trip(name).is_some() && self.hears("store", name.as_str());
+        let there = self.delay_to_store(name).is_some();
+        let back = self.delay_to_store(name).is_some() && self.hears("store", name.as_str());
         match (there, back) {
             (true, true) => WriteDelivery::Answered,
             (true, false) => {

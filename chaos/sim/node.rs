@@ -355,7 +355,7 @@ impl SimNode {
                 restored: None,
             },
             failsafe: FailsafeState {
-                unconfirmed: daemon.unseen(),
+                unconfirmed: daemon.pending_record(),
                 answers: daemon.failsafe.promises.clone(),
                 votes: daemon.failsafe.votes.clone(),
                 promise: self.saved.promise.clone(),

@@ -27,7 +27,7 @@ impl World {
 
     /// Names the standby with the most WAL as leader, if the nodes report that the store has old
     /// records. Also if the member that was named before does not become a primary.
-    pub(super) fn rescue(&mut self) {
+    pub(super) fn name_new_leader(&mut self) {
         // Nodes report this only if the store really lost data.
         let lost = self.checks.commits.forgot.is_some();
         let asks = |reason: Option<&Reason>| match reason {

@@ -65,7 +65,7 @@ pub fn play(first: u64, seeds: u64, minutes: u64, threads: usize) -> SimTotals {
             if seed >= first + seeds {
                 break;
             }
-            let verdict = run::judge(seed, &random_script::script(seed, minutes));
+            let verdict = run::run_twice(seed, &random_script::script(seed, minutes));
             tally.lives += 1;
             tally.lived += verdict.lived;
             tally.events += verdict.events;

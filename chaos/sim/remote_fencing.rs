@@ -10,10 +10,10 @@ use dcs::{Epoch, Moment, Revision};
 
 use super::injected::InjectedBug;
 use super::network::Traffic;
-use super::{ANSWER, World};
+use super::{ANSWER_DELAY, World};
 
 /// How much longer a daemon that has ended is awaited, as in the fencer.
-const RESTART: Duration = Duration::from_secs(2);
+const RESTART_GRACE: Duration = Duration::from_secs(2);
 
 /// What a fencer may answer to standbys.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,7 @@ impl SimLeaderFencer {
 
 impl World {
     /// A daemon gives its fencer the terms of this cycle.
-    pub(super) fn give_terms(&mut self, name: &NodeName, seen: &Observation) {
+    pub(super) fn permit_answers(&mut self, name: &NodeName, seen: &Observation) {
         let unannounced = self.planted == Some(InjectedBug::HandoverUnannounced);
         let terms = fencer_permission(seen).filter(|_| self.remote_fencing).map(|(held, time_limit)| {
             (
@@ -126,7 +126,7 @@ impl World {
         let asked = asked.filter(|(leader, _)| {
             !node.server.writable() && !daemon.settings.pause && self.passes(Traffic::Rest, name, leader)
         });
-        let arrives = self.now + ANSWER + node.faults.wal_delay;
+        let arrives = self.now + ANSWER_DELAY + node.faults.wal_delay;
         let answer = asked.and_then(|(leader, epoch)| self.fencer_answers(leader, epoch, kills));
         if answer != last {
             self.daemon(name).asking.coming.push_back((arrives, answer));
@@ -146,7 +146,7 @@ impl World {
         }
         answering.absent_since = answering.absent_since.or(Some(local)).filter(|_| has_ended || is_stopped);
         let restart = if has_ended && planted != Some(InjectedBug::RestartNotAwaited) {
-            RESTART
+            RESTART_GRACE
         } else {
             Duration::ZERO
         };

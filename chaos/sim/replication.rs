@@ -14,7 +14,7 @@ use super::server::{self, SimDataDir};
 impl World {
     /// True if a primary that is stopping waits for a standby that does not answer, after its
     /// shutdown checkpoint.
-    pub(super) fn lingers(&self, name: &NodeName, task: &Task) -> bool {
+    pub(super) fn waits_for_standby(&self, name: &NodeName, task: &Task) -> bool {
         let server = &self.nodes[name].server;
         matches!(task, Task::Stop(StopMode::Handover | StopMode::Fast))
             && server.faults.silent_standby
@@ -22,7 +22,7 @@ impl World {
     }
 
     /// Begins this wait.
-    pub(super) fn linger(&mut self, name: &NodeName) {
+    pub(super) fn begin_wait_for_standby(&mut self, name: &NodeName) {
         let now = self.clock(name);
         let server = &mut self.node(name).server;
         server.faults.hung = Some(now);
@@ -30,7 +30,7 @@ impl World {
             dir.shutdown_checkpoint();
             dir.to_recover = 0;
         }
-        self.pump_all();
+        self.deliver_all_wal();
     }
 
     /// Creates a data directory from the node's backup.
@@ -51,12 +51,12 @@ impl World {
     }
 
     /// Delivers WAL that is due. Without randomness, all WAL arrives at once.
-    pub(crate) fn pump(&mut self) {
+    pub(crate) fn deliver_wal(&mut self) {
         self.replicate(!self.chances.are_there());
     }
 
     /// Delivers all WAL to every standby that can stream.
-    pub(crate) fn pump_all(&mut self) {
+    pub(crate) fn deliver_all_wal(&mut self) {
         self.replicate(true);
     }
 

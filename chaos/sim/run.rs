@@ -9,7 +9,7 @@ use super::injected::InjectedBug;
 use super::random_script;
 
 /// Time in which a cluster must recover after all faults have ended.
-const BOUND: Duration = Duration::from_secs(240);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct SimResult {
 /// Runs a script with the random numbers of this seed, then ends all faults and waits for recovery.
 /// `planted` is in the simulation on purpose.
 #[must_use]
-pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>) -> (World, Duration) {
+pub fn run_script(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>) -> (World, Duration) {
     let mut world = World::new(Some(seed));
     world.planted = planted;
     world.transcript.mute = !told;
@@ -45,7 +45,7 @@ pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>)
     let lived = world.now.since(began);
     if world.outcome.violations.is_empty() && world.checks.stays.is_none() {
         world.say(">", "all faults end");
-        world.converge(BOUND);
+        world.converge(RECOVERY_TIMEOUT);
     }
     (world, lived)
 }
@@ -53,9 +53,9 @@ pub fn live(seed: u64, schedule: &str, told: bool, planted: Option<InjectedBug>)
 /// Runs a script twice. Different results are an error too, because such a simulation cannot be
 /// repeated.
 #[must_use]
-pub fn judge(seed: u64, schedule: &str) -> SimResult {
-    let (world, lived) = live(seed, schedule, false, None);
-    let (again, _) = live(seed, schedule, false, None);
+pub fn run_twice(seed: u64, schedule: &str) -> SimResult {
+    let (world, lived) = run_script(seed, schedule, false, None);
+    let (again, _) = run_script(seed, schedule, false, None);
     let mut violations = world.outcome.violations;
     if world.outcome.digest != again.outcome.digest {
         violations.push(format!(

@@ -18,7 +18,7 @@ pub(super) type CommandResult = Result<(), String>;
 impl World {
     /// Executes one line of a script.
     pub(super) fn verb(&mut self, words: &[&str]) -> CommandResult {
-        let named = self.aim(words)?;
+        let named = self.resolve_targets(words)?;
         let words: &[&str] = &named.iter().map(String::as_str).collect::<Vec<_>>();
         self.mark_verb(words);
         if let Some(done) = self.fault(words) {
@@ -42,7 +42,7 @@ impl World {
             ["pause"] => self.setting("pause=true"),
             ["resume"] => {
                 // After a pause, two servers may take writes until one has stopped.
-                self.excuse(self.store.longest());
+                self.allow_old_epoch(self.store.longest());
                 self.setting("pause=false")
             }
             ["switchover", rest @ ..] => self.handover(true, rest),
@@ -279,7 +279,7 @@ impl World {
         if let ("failsafe_mode=false", Some(failover)) = (pair, &self.store.records.failover)
             && let Some(named) = &failover.value.candidate
         {
-            self.makes_sure(named)?;
+            self.confirm_named_leader(named)?;
         }
         let settings = Arc::make_mut(&mut self.store.settings);
         match key {
@@ -321,7 +321,7 @@ impl World {
             }
         }
         if let (false, Some(named)) = (self.store.settings.failsafe_mode, &failover.candidate) {
-            self.makes_sure(named)?;
+            self.confirm_named_leader(named)?;
         }
         self.checks.commits.losing |= failover.leader.is_none();
         let revision = self.store.commit();
@@ -352,14 +352,14 @@ impl World {
         (self.store.faults.full, self.store.faults.slow) = (false, 0);
         if self.store.settings.pause {
             // Like the verb `resume`.
-            self.excuse(self.store.longest());
+            self.allow_old_epoch(self.store.longest());
             Arc::make_mut(&mut self.store.settings).pause = false;
         }
         self.store.commit();
         let now = self.now;
         if self.nodes.values().any(super::node::SimNode::is_unfenced) {
             // From now on a fencer can stop this server, but this takes a moment.
-            self.excuse(self.store.longest());
+            self.allow_old_epoch(self.store.longest());
         }
         for name in self.names().iter() {
             let node = self.node(name);
@@ -385,7 +385,7 @@ impl World {
                 *until = now;
             }
             self.wake_up(name);
-            self.goes_on(name);
+            self.continue_daemon(name);
             if !self.nodes[name].outside {
                 self.start_node(name);
             }

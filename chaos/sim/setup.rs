@@ -42,7 +42,7 @@ impl World {
             }
         }
         if let Some(leader) = leader {
-            self.found(&leader);
+            self.fill_store(&leader);
             self.run(Duration::from_secs(25));
         }
         self.begin_transcript();
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Fills the store as if this node had been the leader for some time.
-    fn found(&mut self, leader: &NodeName) {
+    fn fill_store(&mut self, leader: &NodeName) {
         self.store.records.initialize = Initialize::Done(CLUSTER);
         self.store.identities.push(CLUSTER);
         let wal = self.nodes[leader].server.dir.as_ref().map(|dir| dir.wal.clone());

@@ -14,7 +14,7 @@ use super::network::Traffic;
 use super::node::SimNode;
 
 /// Time in which a daemon notices a list of standbys that an operator has set, and stops Postgres.
-const NOTICED: Duration = Duration::from_millis(1500);
+const NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Leaders whose key was deleted before their lease ended, and until when they may run.
 #[derive(Debug, Default)]
@@ -82,7 +82,8 @@ impl World {
     /// daemon had no time to notice. No program can prevent this (F132).
     pub(super) fn has_unnoticed_list(&self, name: &NodeName) -> bool {
         let server = &self.nodes[name].server;
-        let is_recent = server.commits.names_by_hand.is_some_and(|since| self.now.since(since) <= NOTICED);
+        let is_recent =
+            server.commits.names_by_hand.is_some_and(|since| self.now.since(since) <= NOTICE_DELAY);
         is_recent && self.checks.replaced.may_run(server.writes.epoch, self.now)
     }
 

@@ -11,7 +11,7 @@ use dcs::{Epoch, HistoryRow, Initialize, Lsn, Revision, SystemId, Timeline, Time
 use super::injected::InjectedBug;
 use super::lease_thread::authority;
 use super::network::{Traffic, WriteDelivery};
-use super::{ANSWER, IDLE_INTERVAL, SOON, TIMEOUT, World};
+use super::{ANSWER_DELAY, IDLE_INTERVAL, NEXT_CYCLE_DELAY, TIMEOUT, World};
 
 /// Returns the name of a reason, as in the source code.
 pub fn variant(reason: &Reason) -> String {
@@ -31,12 +31,12 @@ impl World {
         seen.me.leader_obstacles.extend(self.withheld_for_want_of_a_fencer(name));
         self.forget(&mut seen);
         self.break_promise(&mut seen);
-        self.blind(name, &mut seen);
-        self.give_terms(name, &seen);
+        self.change_observation(name, &mut seen);
+        self.permit_answers(name, &seen);
         self.ask_fencer(name, false);
         let (now, past) = (self.now, std::mem::take(&mut self.daemon(name).memory));
         let mut decision = decide(&seen, past);
-        self.pervert(name, &seen, &mut decision);
+        self.change_decision(name, &seen, &mut decision);
         let ends = seen.lease.map(|held| held.soft).filter(|soft| seen.now < *soft);
         let wake = self.nodes[name].clock.reaches(ends.map_or(decision.wake, |soft| soft.min(decision.wake)));
         let daemon = self.daemon(name);
@@ -62,10 +62,10 @@ impl World {
                 }
             }
         }
-        self.tell(name, &decision, &done);
+        self.write_transcript(name, &decision, &done);
         self.note(name, &decision);
         if self.nodes[name].daemon.is_some() {
-            self.plant(name);
+            self.inject(name);
         }
     }
 
@@ -79,7 +79,7 @@ impl World {
     }
 
     /// Writes a transcript line if the cycle did something or its reason changed.
-    fn tell(&mut self, name: &NodeName, decision: &Decision, done: &[String]) {
+    fn write_transcript(&mut self, name: &NodeName, decision: &Decision, done: &[String]) {
         // Show questions only once, with their reason.
         let silent = decision.steps.iter().all(only_asks);
         if let Some(daemon) = &mut self.node(name).daemon {
@@ -106,7 +106,7 @@ impl World {
 
     /// Sends a write request to the store. Returns `false` if it succeeded but the answer was lost.
     pub(super) fn asks(&mut self, name: &NodeName, puts: bool) -> Result<bool, String> {
-        let fate = self.fate(name);
+        let fate = self.write_result(name);
         if fate == WriteDelivery::Lost {
             return Err("the store does not answer".to_owned());
         }
@@ -118,7 +118,7 @@ impl World {
     }
 
     pub(super) fn soon(&mut self, name: &NodeName) {
-        let soon = self.now + SOON;
+        let soon = self.now + NEXT_CYCLE_DELAY;
         let daemon = self.daemon(name);
         daemon.cycle.wake = daemon.cycle.wake.min(soon);
     }
@@ -138,10 +138,12 @@ impl World {
             Step::WriteSync { .. } | Step::DeleteSync { .. } | Step::SetStandbyNames(_) => {
                 self.synchronous(name, step)?;
             }
-            Step::TerminateWalSenders(pids) => self.evict(name, pids),
-            Step::RequestPromises(names) => self.seek_leave(name, names),
-            Step::RequestVotes { names, epoch } => self.seek_votes(name, names, *epoch),
-            Step::ExtendLease { epoch, sent, span, until } => self.go_on(name, *epoch, *sent, *span, *until),
+            Step::TerminateWalSenders(pids) => self.terminate_walsender(name, pids),
+            Step::RequestPromises(names) => self.request_promises(name, names),
+            Step::RequestVotes { names, epoch } => self.request_votes(name, names, *epoch),
+            Step::ExtendLease { epoch, sent, span, until } => {
+                self.extend_lease(name, *epoch, *sent, *span, *until)
+            }
             Step::Acquire(_) | Step::Adopt { .. } | Step::Release { .. } => self.lease(name, step)?,
             Step::RemoveLeader { leader, sync } => self.remove_leader(name, leader, sync.as_ref())?,
             Step::Fence(_) => self.ask_fencer(name, true),
@@ -149,7 +151,7 @@ impl World {
             Step::Ask(names) => self.ask(name, names),
             Step::AskToDetach(names) => self.ask_to_detach(name, names),
             Step::ReadLeaderHistory(of) => {
-                let at = self.now + ANSWER;
+                let at = self.now + ANSWER_DELAY;
                 let daemon = self.daemon(name);
                 let epoch = daemon.store.view.as_ref().and_then(|view| Some(view.leader.as_ref()?.epoch));
                 daemon.members.history_due = epoch.map(|epoch| (at, of.clone(), epoch));
@@ -174,7 +176,7 @@ impl World {
                 self.soon(name);
             }
             Step::CheckReinit(id) => {
-                let said = self.consent(name);
+                let said = self.check_reinitialize(name);
                 let mut open = self.daemon(name).requests.iter_mut();
                 if let Some(request) = open.find(|request| request.id == *id)
                     && let RequestedAction::Reinitialize { consent, .. } = &mut request.action
@@ -309,21 +311,21 @@ impl World {
         }
         let (epoch, revision) = got.map_err(str::to_owned)?;
         self.store.renew(session, until, ttl);
-        self.ignorance(name);
+        self.after_store_loss(name);
         if !known {
             return Err("the store did not answer in time: the result is unknown".to_owned());
         }
         let held = authority(ttl, local, epoch, revision);
         self.daemon(name).lease.held = Some(held);
         self.daemon(name).lease.given_up = None;
-        self.outlives(name);
+        self.after_suspension(name);
         let server = &mut self.node(name).server;
         server.writes.started_by_operator = false;
         if server.writable() {
             server.writes.epoch = Some(epoch);
         }
         self.daemon(name).store.sync.leader_key_written(held.revision);
-        self.tell_fencer(name, local, held.hard);
+        self.send_deadline(name, local, held.hard);
         self.soon(name);
         Ok(())
     }
@@ -372,7 +374,7 @@ impl World {
         for who in names {
             let linked = self.passes(Traffic::Rest, name, who);
             let silent = self.nodes.get(who).is_some_and(|node| node.stopped.daemon.is_some());
-            let after = if linked && !silent { ANSWER + self.jitter(30) } else { TIMEOUT };
+            let after = if linked && !silent { ANSWER_DELAY + self.jitter(30) } else { TIMEOUT };
             let (now, at) = (self.clock(name), self.now + after);
             let daemon = self.daemon(name);
             if daemon.members.peers.get(who).is_some_and(|peer| peer.answer == PeerReply::Waiting) {

@@ -111,7 +111,7 @@ impl World {
             _ => Revision::default(),
         };
         if asked.is_err() && self.chances.are_there() {
-            self.doubt(name, replaces);
+            self.mark_unknown(name, replaces);
             if let Step::WriteSync { sync, guard } = step {
                 self.arrives_later(sync.clone(), *guard);
             }
@@ -139,7 +139,7 @@ impl World {
         if !known {
             // The write succeeded, but the answer was lost.
             self.daemon(name).store.sync = before;
-            self.doubt(name, replaces);
+            self.mark_unknown(name, replaces);
             return Err("the store did not answer in time".to_owned());
         }
         Ok(())
@@ -183,13 +183,13 @@ impl World {
     }
 
     /// Marks the result of the last write as unknown.
-    fn doubt(&mut self, name: &NodeName, replaces: Revision) {
+    fn mark_unknown(&mut self, name: &NodeName, replaces: Revision) {
         let sync = &mut self.daemon(name).store.sync;
         (sync.uncertain, sync.replaces) = (true, replaces);
     }
 
     /// Ends the WAL sender of a foreign server.
-    pub(super) fn evict(&mut self, name: &NodeName, pids: &[i32]) {
+    pub(super) fn terminate_walsender(&mut self, name: &NodeName, pids: &[i32]) {
         if pids.contains(&STRANGER) {
             self.node(name).server.faults.foreign_sender = None;
             self.hit("F133");
@@ -199,7 +199,7 @@ impl World {
     /// Writes a commit. The client gets an answer when enough standbys have it.
     pub(super) fn commit(&mut self, name: &NodeName, wal: Wal) {
         self.node(name).server.commits.waiting.push(wal);
-        self.pump();
+        self.deliver_wal();
         self.acknowledge();
     }
 
@@ -272,7 +272,7 @@ impl World {
                     leader == Some(name.as_str()) || (waits && leader.is_some())
                 });
             for (log, kept) in done.iter().zip(kept) {
-                self.told(name, log, promises && kept);
+                self.note_acknowledged(name, log, promises && kept);
             }
         }
     }

@@ -106,7 +106,7 @@ enum ChaosCommand {
 
 /// Prints the error and exits with 2 if a command could not run. Exit status 1 means that an invariant was
 /// broken.
-fn untried(ended: anyhow::Result<ExitCode>) -> ExitCode {
+fn exit_code(ended: anyhow::Result<ExitCode>) -> ExitCode {
     ended.unwrap_or_else(|error| {
         eprintln!("Error: {error:#}");
         ExitCode::from(2)
@@ -129,10 +129,10 @@ fn replay(files: &[PathBuf], show: usize) -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<ExitCode> {
-    obey(ChaosCli::parse().command).await
+    run_command(ChaosCli::parse().command).await
 }
 
-async fn obey(command: ChaosCommand) -> anyhow::Result<ExitCode> {
+async fn run_command(command: ChaosCommand) -> anyhow::Result<ExitCode> {
     match command {
         ChaosCommand::Demo { once, record, program, store } => {
             let store = store.unwrap_or(match program {
@@ -155,15 +155,15 @@ async fn obey(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             let load = load::run(server, &path, connections, Duration::from_secs(seconds)).await;
             println!("{}", serde_json::to_string(&load)?);
         }
-        ChaosCommand::Run(asked) => return Ok(untried(run::command::run(&asked).await)),
-        ChaosCommand::Canaries(asked) => return Ok(untried(run::canary::run(&asked).await)),
+        ChaosCommand::Run(asked) => return Ok(exit_code(run::command::run(&asked).await)),
+        ChaosCommand::Canaries(asked) => return Ok(exit_code(run::canary::run(&asked).await)),
         ChaosCommand::Gitlab2017(asked) => {
             drill::gitlab::run(&asked).await.map_err(|why| anyhow::anyhow!("{why:#}"))?;
         }
         ChaosCommand::List => print!("{}", run::command::list()),
-        ChaosCommand::Report { file } => return Ok(untried(run::command::report(&file))),
+        ChaosCommand::Report { file } => return Ok(exit_code(run::command::report(&file))),
         ChaosCommand::Knock { at } => {
-            return Ok(if hosts::connect_probe::knock(at).await {
+            return Ok(if hosts::connect_probe::try_connect(at).await {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::from(1)

@@ -123,7 +123,7 @@ fn the_invariants_hold_under_random_faults() {
     let mut wrong = Vec::new();
     for seed in seeds {
         let plot = sim::random_script::script(seed, 10);
-        let (world, _) = sim::run::live(seed, &plot, true, None);
+        let (world, _) = sim::run::run_script(seed, &plot, true, None);
         let short: Vec<&str> = plot.lines().take(5).collect();
         let plot = if one.is_some() { plot.clone() } else { short.join("\n") };
         if one.is_some() {

@@ -53,11 +53,11 @@ pub fn release_unpromoted(seen: &Observation, memory: Memory, because: Reason) -
 }
 
 /// Pause before a failed release is tried again.
-const RELEASE_AGAIN: Duration = Duration::from_secs(1);
+const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Releases the lease. If the store does not answer, the lease expires by itself.
 pub fn release(seen: &Observation, mut memory: Memory, because: Reason, position: Option<Lsn>) -> Decision {
-    let again = memory.lease.released_at.map_or(seen.now, |at| at + RELEASE_AGAIN);
+    let again = memory.lease.released_at.map_or(seen.now, |at| at + RELEASE_RETRY_DELAY);
     if !seen.store.reachable || seen.now < again {
         return Decision::wait(seen, memory, because)
             .wake_by(again.max(seen.now + Duration::from_millis(100)));

@@ -34,7 +34,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the member list is older than this number of seconds, the title shows its age.
 const OLD: i64 = 5;
 /// If the store did not answer, members are asked for this time, and then the store again.
-const ASK_STORE_AGAIN: Duration = Duration::from_secs(10);
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Pause between two checks while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The default of `loop_wait`, as in Patroni.
@@ -111,7 +111,7 @@ impl ClusterSnapshot {
 }
 
 fn is_recent(gone: Moment) -> bool {
-    Moment::now().since(gone) < ASK_STORE_AGAIN
+    Moment::now().since(gone) < STORE_RETRY_DELAY
 }
 
 fn loop_wait(settings: Option<&Value>) -> Duration {

@@ -16,7 +16,7 @@ use crate::World;
 
 impl World {
     /// Changes the observation according to the injected fault.
-    pub(crate) fn blind(&self, name: &NodeName, seen: &mut Observation) {
+    pub(crate) fn change_observation(&self, name: &NodeName, seen: &mut Observation) {
         let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         match fault {
             InjectedBug::SilentIsStandby if seen.postgres.running.is_none() => {
@@ -121,7 +121,7 @@ impl World {
     }
 
     /// Changes the decision according to the injected fault.
-    pub(crate) fn pervert(&self, name: &NodeName, seen: &Observation, decision: &mut Decision) {
+    pub(crate) fn change_decision(&self, name: &NodeName, seen: &Observation, decision: &mut Decision) {
         let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         let was_primary = self.nodes[name].server.dir.as_ref().is_some_and(|dir| !dir.signal);
         match fault {

@@ -371,7 +371,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 67] = [
 
 impl World {
     /// Adds the injected fault to a cycle of n2, a replica in every script, or of n1, the leader.
-    pub(super) fn plant(&mut self, name: &NodeName) {
+    pub(super) fn inject(&mut self, name: &NodeName) {
         let Some(fault) = self.planted.filter(|_| !self.transcript.quiet) else { return };
         let leader = name.as_str() == "n1" && self.nodes[name].server.writable();
         let replica = name.as_str() == "n2" && !self.nodes[name].server.primary;

@@ -10,7 +10,7 @@ const SEEDS: u64 = 150;
 
 /// Returns the first broken rule of a seed.
 fn broken(seed: u64, fault: Option<InjectedBug>) -> Option<String> {
-    let (world, _) = run::live(seed, &random_script::script(seed, 10), false, fault);
+    let (world, _) = run::run_script(seed, &random_script::script(seed, 10), false, fault);
     world.outcome.violations.into_iter().next()
 }
 

@@ -107,7 +107,7 @@ impl BenchCase {
 
     /// The description in the table.
     #[must_use]
-    pub fn words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::Switchover => "switchover",
             Self::PostmasterKilled => "postmaster killed",
@@ -131,7 +131,7 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
     if args.store == StoreSpec::Embedded && args.program.contains(&HaProgram::Patroni) {
         anyhow::bail!("only matriarch has an embedded store: write --program matriarch too");
     }
-    let machine = MachineFeatures::look(args.hosts).await?;
+    let machine = MachineFeatures::detect(args.hosts).await?;
     let mut taken: Vec<(HaProgram, Measurements)> =
         args.program.iter().map(|program| (*program, Measurements::default())).collect();
     let mut broken = Vec::new();

@@ -30,11 +30,11 @@ use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Ins
 /// Time limit for the cluster to become healthy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before each fault, and after the recovery.
-const CALM: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(2);
 /// Pause before a cluster counts as idle.
-const SETTLE: Duration = Duration::from_secs(5);
+const IDLE_DELAY: Duration = Duration::from_secs(5);
 /// How long the idle cluster is measured.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_DURATION: Duration = Duration::from_secs(30);
 /// Number of applications of each kind behind PgBouncer: 20 in all.
 const EACH: usize = 4;
 /// Number of the client that connects through HAProxy, as most applications do.
@@ -77,8 +77,8 @@ pub async fn play(
     for case in cases.iter().filter(applies).flat_map(|case| std::iter::repeat_n(case, args.times)) {
         let impact = inject(*case, &faulted, &bouncer)
             .await
-            .with_context(|| format!("{program}: {}", case.words()))?;
-        println!("  {}: {impact}", case.words());
+            .with_context(|| format!("{program}: {}", case.description()))?;
+        println!("  {}: {impact}", case.description());
         taken.impact.entry(*case).or_default().push(impact);
     }
     Ok(())
@@ -108,8 +108,8 @@ async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBo
 
 /// Measures the resource use of an idle cluster, per minute.
 async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()> {
-    tokio::time::sleep(SETTLE).await;
-    let minutes = IDLE.as_secs_f64() / 60.0;
+    tokio::time::sleep(IDLE_DELAY).await;
+    let minutes = IDLE_DURATION.as_secs_f64() / 60.0;
     let pids: Vec<i32> = cluster.nodes.iter().filter_map(ClusterNode::pid).collect();
     let usage = || pids.iter().filter_map(|pid| process::usage(*pid)).collect::<Vec<_>>();
     let traffic = async || match &cluster.store {
@@ -119,7 +119,7 @@ async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()>
     let written = || pids.iter().filter_map(|pid| process::written(*pid)).collect::<Vec<_>>();
     let (before, revision, sent) = (usage(), cluster.store.revision().await?, traffic().await?);
     let first = written();
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(IDLE_DURATION).await;
     let (after, later) = (usage(), cluster.store.revision().await?);
     for (before, after) in first.iter().zip(written()) {
         taken.add(IdleMetric::Written, after.saturating_sub(*before) as f64 / 1024.0 / minutes);
@@ -166,7 +166,7 @@ async fn inject(
     let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
     let applications = Applications::start(leader, &[bouncer.address], EACH).await?;
     acknowledged(&running_clients, &history_writer).await?;
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(PAUSE).await;
     let (from, began) = (history_writer.now(), Moment::now());
     if let Some((fault, on, for_ms)) = case.fault() {
         let injected = fault::inject(faulted, &ScheduledFault { at_ms: 0, for_ms, on, fault }).await?;
@@ -181,7 +181,7 @@ async fn inject(
     let leader = cluster.wait_healthy(TIMEOUT).await?;
     acknowledged(&running_clients, &history_writer).await?;
     applications.work().await?;
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(PAUSE).await;
     let (journal, behind) = (running_clients.stop().await, applications.end().await);
     let mut impact = impact(&journal, from, &present(leader, "writes").await?);
     impact.lost += behind.acked.difference(&present(leader, "orders").await?).count();

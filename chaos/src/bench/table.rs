@@ -157,7 +157,7 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
         let counts: Vec<usize> =
             taken.iter().filter_map(|(_, taken)| taken.impact.get(&case).map(Vec::len)).collect();
         let Some(rounds) = counts.iter().min() else { continue };
-        let _infallible = write!(text, "| {} ({rounds}) |", case.words());
+        let _infallible = write!(text, "| {} ({rounds}) |", case.description());
         for (_, taken) in taken {
             text.push_str(&cells(taken.impact.get(&case).map(Vec::as_slice).unwrap_or_default()));
         }

@@ -13,7 +13,7 @@ const SECOND: u64 = 1_000_000;
 
 /// A history that keeps every invariant.
 #[must_use]
-pub fn honest() -> RunHistory {
+pub fn valid_history() -> RunHistory {
     let all = scenarios::all();
     let scenario = all.iter().find(|scenario| scenario.name == "host-killed");
     let schedule = Schedule::of(scenario.unwrap_or(&all[0]), 1, StoreKind::Etcd);

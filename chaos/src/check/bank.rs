@@ -41,14 +41,14 @@ mod tests {
 
     #[test]
     fn money_from_nowhere_and_debts_are_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.journal.balances.push(Balance { node: 1, at: 5, sum: 810, least: 3 });
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.journal.balances.push(Balance { node: 1, at: 5, sum: 800, least: -1 });
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.end.money = Some(790);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }

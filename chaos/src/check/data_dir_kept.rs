@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_goes_without_a_ticket_or_out_of_the_quarantine_is_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.directories.push(ObservedDataDir {
             node: 1,

@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn a_change_in_quiet_times_is_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.happenings.clear();
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);

@@ -53,11 +53,11 @@ mod tests {
 
     #[test]
     fn a_fault_without_effect_fails_the_run() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.happenings[0].took = false;
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.journal.inserts.truncate(3);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }

@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn a_server_promoted_by_hand_is_checked_again_as_a_replica() {
         let second = 1_000_000;
-        let mut history = crate::check::bad_history::honest();
+        let mut history = crate::check::bad_history::valid_history();
         let words = "an operator ran pg_promote() on n3".to_owned();
         let fault = format!("{BY_HAND} on replica");
         let (from, to) = (5 * second, 6 * second);

@@ -16,14 +16,14 @@ const MODEL: &str = "snapshot-isolation";
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return CheckVerdict::silent(
+        return CheckVerdict::not_checked(
             INVARIANT,
             "commits wait for no standby in this run: what was read may be lost",
         );
     }
     let lines = &history.journal.transactions;
     if lines.is_empty() {
-        return CheckVerdict::silent(INVARIANT, "no transaction was recorded");
+        return CheckVerdict::not_checked(INVARIANT, "no transaction was recorded");
     }
     let operations = match Operations::from_json(&lines.join("\n")) {
         Ok(operations) => operations,
@@ -37,7 +37,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let committed = lines.iter().filter(|line| line.contains("\"type\":\"ok\"")).count();
     match report.valid {
         Valid::True => CheckVerdict::kept(INVARIANT, format!("{committed} committed transactions")),
-        Valid::Unknown => CheckVerdict::silent(INVARIANT, "nothing could be inferred from what was read"),
+        Valid::Unknown => {
+            CheckVerdict::not_checked(INVARIANT, "nothing could be inferred from what was read")
+        }
         Valid::False => {
             let words = vec![format!("found: {}", report.anomaly_types.join(", "))];
             CheckVerdict { invariant: INVARIANT.to_owned(), finding: CheckOutcome::Broken, words }
@@ -51,14 +53,14 @@ mod tests {
     use crate::check::bad_history;
 
     fn with(lines: &[&str]) -> CheckVerdict {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.journal.transactions = lines.iter().map(|line| (*line).to_owned()).collect();
         judge(&history)
     }
 
     #[test]
     fn honest_transactions_pass() {
-        let verdict = judge(&bad_history::honest());
+        let verdict = judge(&bad_history::valid_history());
         assert_eq!(verdict.finding, CheckOutcome::Kept, "{verdict:?}");
     }
 

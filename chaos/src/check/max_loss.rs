@@ -19,10 +19,10 @@ const SLACK: u64 = 64 * 1024;
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if history.schedule.commits.are_kept() {
-        return CheckVerdict::silent(INVARIANT, "commits are kept in this run");
+        return CheckVerdict::not_checked(INVARIANT, "commits are kept in this run");
     }
     if history.end.leader.is_none() {
-        return CheckVerdict::silent(
+        return CheckVerdict::not_checked(
             INVARIANT,
             "there is no leader at the end: there are no rows to look at",
         );
@@ -46,7 +46,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
                 later.id
             ));
         }
-        let (bytes, bound) = (span(&lost), bound(history, &epoch));
+        let (bytes, bound) = (span(&lost), allowed_loss(history, &epoch));
         most = most.max(bytes);
         if bytes > bound {
             complaints.push(format!(
@@ -80,7 +80,7 @@ fn span(lost: &[&&Insert]) -> u64 {
 
 /// The allowed loss of an epoch: the allowed lag, and what it wrote during its last `ttl` and one
 /// loop.
-fn bound(history: &RunHistory, epoch: &[&Insert]) -> u64 {
+fn allowed_loss(history: &RunHistory, epoch: &[&Insert]) -> u64 {
     let end = epoch.iter().map(|insert| insert.when.to).max().unwrap_or_default();
     let age = (history.schedule.ttl + 1) * 1_000_000;
     let recent = epoch.iter().filter(|insert| insert.when.to + age >= end).map(|insert| insert.lsn);
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_hole_and_a_loss_beyond_the_bound_are_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.schedule.commits = CommitMode::Async;
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         // The last rows of the first epoch may be lost.

@@ -51,7 +51,7 @@ impl CheckVerdict {
         Self { invariant: invariant.to_owned(), finding: CheckOutcome::Kept, words: vec![words.into()] }
     }
 
-    fn silent(invariant: &str, why: impl Into<String>) -> Self {
+    fn not_checked(invariant: &str, why: impl Into<String>) -> Self {
         Self { invariant: invariant.to_owned(), finding: CheckOutcome::Silent, words: vec![why.into()] }
     }
 

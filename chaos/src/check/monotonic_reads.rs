@@ -61,14 +61,14 @@ mod tests {
 
     #[test]
     fn a_row_that_vanishes_and_a_step_back_are_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.schedule.commits = CommitMode::Strict;
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         let look =
             RowsRead { node: 1, session: 1, at: 9, seen: vec![31_337], recovery: true, lsn: 1_000_000 };
         history.journal.looks.push(look.clone());
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.journal.looks.push(look.clone());
         history.journal.looks.push(RowsRead { lsn: 999_999, at: 10, ..look });
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);

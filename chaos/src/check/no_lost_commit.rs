@@ -16,18 +16,18 @@ pub const INVARIANT: &str = "every acknowledged row is there";
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return CheckVerdict::silent(
+        return CheckVerdict::not_checked(
             INVARIANT,
             "commits wait for no standby in this run: see the bound of the loss",
         );
     }
     if history.end.leader.is_none() {
-        return CheckVerdict::silent(
+        return CheckVerdict::not_checked(
             INVARIANT,
             "there is no leader at the end: there are no rows to look at",
         );
     }
-    let complaints = lost(history).into_iter().map(told).chain(phantoms(history)).collect();
+    let complaints = lost(history).into_iter().map(describe).chain(phantoms(history)).collect();
     let acked = history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok).count();
     let unknown =
         history.journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Unknown).count();
@@ -49,7 +49,7 @@ pub fn lost(history: &RunHistory) -> Vec<&Insert> {
     history.journal.inserts.iter().filter(missing).collect()
 }
 
-fn told(insert: &Insert) -> String {
+fn describe(insert: &Insert) -> String {
     let node = insert.node.map_or_else(|| "somebody".to_owned(), name);
     format!("row {} was acknowledged by {node} at {} and is missing", insert.id, at(insert.when.to))
 }
@@ -74,21 +74,21 @@ mod tests {
 
     #[test]
     fn a_lost_row_and_a_phantom_are_found() {
-        let honest = bad_history::honest();
+        let honest = bad_history::valid_history();
         assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
-        let mut lossy = bad_history::honest();
+        let mut lossy = bad_history::valid_history();
         lossy.end.present.remove(&7);
         let verdict = judge(&lossy);
         assert_eq!(verdict.finding, CheckOutcome::Broken);
         assert!(verdict.words[0].contains("row 7"), "{verdict:?}");
-        let mut haunted = bad_history::honest();
+        let mut haunted = bad_history::valid_history();
         haunted.end.present.insert(4_711);
         assert_eq!(judge(&haunted).finding, CheckOutcome::Broken);
     }
 
     #[test]
     fn a_row_with_an_unknown_result_may_be_missing() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.journal.inserts[5].outcome = AttemptOutcome::Unknown;
         let id = history.journal.inserts[5].id;
         history.end.present.remove(&id);

@@ -18,7 +18,7 @@ type Versions<'a, T> = BTreeMap<&'a T, Vec<String>>;
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     let nodes = &history.end.timelines;
     if nodes.is_empty() {
-        return CheckVerdict::silent(INVARIANT, "no disk was looked at");
+        return CheckVerdict::not_checked(INVARIANT, "no disk was looked at");
     }
     let mut complaints = Vec::new();
     let mut files: BTreeMap<u32, Versions<'_, Vec<(u32, u64)>>> = BTreeMap::new();
@@ -67,15 +67,15 @@ mod tests {
 
     #[test]
     fn conflicting_timelines_segments_and_system_ids_are_found() {
-        let honest = bad_history::honest();
+        let honest = bad_history::valid_history();
         assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
-        let mut forked = bad_history::honest();
+        let mut forked = bad_history::valid_history();
         forked.end.timelines[1].files.insert(2, vec![(1, 0x300_0099)]);
         assert_eq!(judge(&forked).finding, CheckOutcome::Broken);
-        let mut torn = bad_history::honest();
+        let mut torn = bad_history::valid_history();
         torn.end.timelines[1].segments.insert("000000010000000000000002".into(), "other".into());
         assert_eq!(judge(&torn).finding, CheckOutcome::Broken);
-        let mut strange = bad_history::honest();
+        let mut strange = bad_history::valid_history();
         strange.end.timelines[1].system = "42".into();
         assert_eq!(judge(&strange).finding, CheckOutcome::Broken);
     }

@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn a_late_or_missing_recovery_is_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept);
         history.end.converged_ms = Some(history.schedule.converge_ms + 1);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);

@@ -15,7 +15,7 @@ const INVARIANT: &str = "compare-and-sets are one chain";
 #[must_use]
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     if !history.schedule.commits.are_kept() {
-        return CheckVerdict::silent(
+        return CheckVerdict::not_checked(
             INVARIANT,
             "commits wait for no standby in this run: a lost change may be made again",
         );
@@ -30,9 +30,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
             complaints.push(format!(
                 "row {}: both {} (at {}) and {} (at {}) succeeded from {}",
                 change.row,
-                told(other),
+                describe(other),
                 at(other.when.to),
-                told(change),
+                describe(change),
                 at(change.when.to),
                 change.old
             ));
@@ -45,7 +45,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         complaints.extend(missing.map(|change| {
             format!(
                 "row {row}: {} was acknowledged at {} and is not on the way to {last}",
-                told(change),
+                describe(change),
                 at(change.when.to)
             )
         }));
@@ -53,7 +53,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     CheckVerdict::of(INVARIANT, complaints, format!("{} changes, each from the one before", acked().count()))
 }
 
-fn told(change: &CompareAndSet) -> String {
+fn describe(change: &CompareAndSet) -> String {
     let node = change.node.map_or_else(|| "somebody".to_owned(), name);
     format!("{}→{} on {node}", change.old, change.new)
 }
@@ -80,13 +80,13 @@ mod tests {
 
     #[test]
     fn two_successors_and_a_broken_chain_are_found() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         let mut twice = history.journal.changes[1].clone();
         twice.new = 77;
         history.journal.changes.push(twice);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         history.end.registers.insert(0, history.journal.changes[0].new);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken, "the later change is gone");
     }

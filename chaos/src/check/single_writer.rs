@@ -113,9 +113,9 @@ mod tests {
 
     #[test]
     fn a_second_writer_is_found_with_its_milliseconds() {
-        let honest = bad_history::honest();
+        let honest = bad_history::valid_history();
         assert_eq!(judge(&honest).finding, CheckOutcome::Kept, "{:?}", judge(&honest));
-        let mut split = bad_history::honest();
+        let mut split = bad_history::valid_history();
         let new = split.journal.inserts.iter().find(|insert| insert.timeline == 2).unwrap().when.to;
         let last = split.journal.inserts.iter_mut().rfind(|insert| insert.timeline == 1).unwrap();
         (last.when.from, last.when.to) = (new + 40_000, new + 41_000);
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_number_that_a_server_had_by_hand_and_later_as_the_leader_is_two_epochs() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         let at = |second: u64| second * 1_000_000;
         let stretch = |what: &str, from, to| Period { what: what.into(), from: at(from), to: at(to) };
         let roles = [("replica", 0, 2), ("primary", 2, 3), ("replica", 3, 10), ("primary", 10, 30)];
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_was_long_under_way_proves_nothing() {
-        let mut history = bad_history::honest();
+        let mut history = bad_history::valid_history();
         let new = history.journal.inserts.iter().find(|insert| insert.timeline == 2).unwrap().when.to;
         let last = history.journal.inserts.iter_mut().rfind(|insert| insert.timeline == 1).unwrap();
         last.when.to = new + 500_000;

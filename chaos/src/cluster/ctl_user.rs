@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::cluster::process;
 
 /// Timeout of one command.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Runs `matriarchctl` with the user name and password `user`.
@@ -33,6 +33,6 @@ impl Cluster {
     ) -> anyhow::Result<process::ProgramOutput> {
         let mut command = self.controlling(&self.binary("matriarchctl"), args)?;
         command.env("MATRIARCHCTL_USER", user.0).env("MATRIARCHCTL_PASSWORD", user.1);
-        process::end_after(command, LIMIT, answer).await
+        process::end_after(command, TIMEOUT, answer).await
     }
 }

@@ -14,7 +14,7 @@ use crate::cluster::{packages, process};
 pub const SIZE: u64 = 1024 * 1024 * 1024;
 
 /// Timeout of a tool such as `mount`.
-pub const LIMIT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The file system of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl FileSystem {
             Self::Btrfs => "btrfs",
         };
         // The kernel may have it as a module that is not loaded yet.
-        now("modprobe", &["--quiet", name]);
+        run_blocking("modprobe", &["--quiet", name]);
         let known = std::fs::read_to_string("/proc/filesystems").context("read /proc/filesystems")?;
         let is_known = known.lines().any(|line| line.split_whitespace().last() == Some(name));
         anyhow::ensure!(is_known, "this kernel has no {name}");
@@ -118,12 +118,12 @@ pub fn fill(at: &Path) -> anyhow::Result<()> {
 
 /// Thaws every volume below a directory. Processes that wait for a frozen volume cannot be killed.
 pub fn thaw(dir: &Path) {
-    mounted_below(dir).iter().for_each(|at| now("fsfreeze", &["--unfreeze", at]));
+    mounted_below(dir).iter().for_each(|at| run_blocking("fsfreeze", &["--unfreeze", at]));
 }
 
 /// Unmounts everything below a directory.
 pub fn release(dir: &Path) {
-    mounted_below(dir).iter().rev().for_each(|at| now("umount", &["-l", at]));
+    mounted_below(dir).iter().rev().for_each(|at| run_blocking("umount", &["-l", at]));
 }
 
 /// Returns the mount points below `dir`, in the order in which they were mounted.
@@ -140,11 +140,11 @@ pub fn mounted_below(dir: &Path) -> Vec<String> {
 pub async fn tool(name: &str, args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(packages::find(name).with_context(|| format!("{name} is missing"))?);
     command.args(args);
-    process::run(command, LIMIT).await.with_context(|| format!("{name} {}", args.join(" ")))
+    process::run(command, TIMEOUT).await.with_context(|| format!("{name} {}", args.join(" ")))
 }
 
 /// Runs a tool without the async runtime, for clean-up.
-pub fn now(name: &str, args: &[&str]) {
+pub fn run_blocking(name: &str, args: &[&str]) {
     if let Some(program) = packages::find(name) {
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Default timeout of a request.
-pub const LIMIT: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// [`crate::cluster::spec::REST_LOGIN`] as a header. Servers without authentication ignore it.
 const LOGIN: &str = "Authorization: Basic b3BlcmF0b3I6cmVzdC1zZWNyZXQ=\r\n";
@@ -85,7 +85,7 @@ pub async fn raw(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
 /// # Errors
 /// As for [`request`].
 pub async fn get(server: SocketAddr, path: &str) -> anyhow::Result<HttpAnswer> {
-    request(server, "GET", path, None, LIMIT).await
+    request(server, "GET", path, None, TIMEOUT).await
 }
 
 fn parse(raw: &[u8]) -> anyhow::Result<HttpAnswer> {

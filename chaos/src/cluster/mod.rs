@@ -51,7 +51,7 @@ use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
 /// Time limit of one `matriarchctl` or `patronictl`. A backup may take long on a busy machine.
-const COMMAND: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running cluster.
 #[derive(Debug)]
@@ -149,7 +149,7 @@ impl Cluster {
         if spec.older.is_some() {
             nodes.iter().for_each(|node| node.upgrade(older.join("matriarch")));
         }
-        let store = keeper(&spec, &nodes, &net, dir.path(), &user).await?;
+        let store = start_store(&spec, &nodes, &net, dir.path(), &user).await?;
         let haproxy = match spec.haproxy {
             true => Some(Haproxy::start(&tools.haproxy, count, &net, dir.path(), &user)?),
             false => None,
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     async fn control(&self, program: &Path, args: &[&str]) -> anyhow::Result<process::ProgramOutput> {
-        process::end_of(self.controlling(program, args)?, COMMAND).await
+        process::end_of(self.controlling(program, args)?, COMMAND_TIMEOUT).await
     }
 
     pub(crate) fn controlling(&self, program: &Path, args: &[&str]) -> anyhow::Result<std::process::Command> {
@@ -437,7 +437,7 @@ impl Drop for Cluster {
 }
 
 /// Starts the store, or the relay of an embedded store.
-async fn keeper(
+async fn start_store(
     spec: &Spec,
     nodes: &[ClusterNode],
     net: &Subnet,

@@ -21,11 +21,11 @@ use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
 
 /// Timeout of the login in [`ClusterNode::sql`]. A frozen server accepts connections but does not answer.
-const LOGIN: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one statement in [`ClusterNode::sql`]. A commit may wait for a slow disk.
-const STATEMENT: Duration = Duration::from_secs(30);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a GET request. The status code alone has the shorter default.
-const ANSWER: Duration = Duration::from_secs(20);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Length of the timestamp at the start of a log line.
 const STAMP: usize = "2026-11-20 07:00:39,805".len();
@@ -274,7 +274,7 @@ impl ClusterNode {
     /// # Errors
     /// If it does not answer.
     pub async fn get(&self, path: &str) -> anyhow::Result<HttpAnswer> {
-        http::request(self.rest, "GET", path, None, ANSWER).await
+        http::request(self.rest, "GET", path, None, ANSWER_TIMEOUT).await
     }
 
     /// The status code of a GET request. 0 without an answer.
@@ -295,7 +295,7 @@ impl ClusterNode {
     /// # Errors
     /// If Postgres refuses the connection or a statement fails.
     pub async fn sql(&self, sql: &str) -> anyhow::Result<Vec<Vec<String>>> {
-        SqlSession::open(self.postgres, LOGIN).await?.rows(sql, STATEMENT).await
+        SqlSession::open(self.postgres, LOGIN_TIMEOUT).await?.rows(sql, STATEMENT_TIMEOUT).await
     }
 
     /// The first cell of the first row of a query.
@@ -322,7 +322,7 @@ impl ClusterNode {
     /// # Errors
     /// If Postgres refuses the connection, or needs longer than a minute.
     pub async fn checkpoint(&self) -> anyhow::Result<()> {
-        let session = SqlSession::open(self.postgres, LOGIN).await?;
+        let session = SqlSession::open(self.postgres, LOGIN_TIMEOUT).await?;
         session.rows("checkpoint", Duration::from_secs(60)).await.map(drop)
     }
 

@@ -26,7 +26,7 @@ pub const CONSOLE_LOGIN: (&str, &str) = ("admin", "console-secret");
 /// The port of the first PgBouncer on the host of the clients.
 const BESIDE: u16 = 6432;
 /// Time limit for one command in a console.
-const ANSWER: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running PgBouncer. It ends when this is dropped.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub fn section(cluster: &Cluster, consoles: &[SocketAddr]) -> Value {
 pub async fn keeps_prepared_statements() -> anyhow::Result<bool> {
     let mut command = std::process::Command::new(packages::get("pgbouncer", RequiredProgram::Pgbouncer)?);
     command.arg("--version");
-    let said = process::run(command, ANSWER).await?;
+    let said = process::run(command, ANSWER_TIMEOUT).await?;
     let mut numbers = said.split([' ', '.']).skip(1).map(str::parse::<u32>);
     let version = numbers.next().zip(numbers.next()).context("PgBouncer does not tell its version")?;
     Ok((version.0?, version.1?) >= (1, 21))
@@ -158,7 +158,7 @@ impl PgBouncer {
         let mut config = tokio_postgres::Config::new();
         config.host(self.address.ip().to_string()).port(self.address.port()).dbname("pgbouncer");
         config.user(CONSOLE_LOGIN.0).password(CONSOLE_LOGIN.1);
-        let (client, connection) = tokio::time::timeout(ANSWER, config.connect(NoTls)).await??;
+        let (client, connection) = tokio::time::timeout(ANSWER_TIMEOUT, config.connect(NoTls)).await??;
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             // A command on a closed connection returns the same error.
@@ -183,7 +183,7 @@ impl AdminConsole {
     /// # Errors
     /// If the command is refused or has no such row.
     pub async fn column(&self, command: &str, name: &str, column: &str) -> anyhow::Result<String> {
-        let messages = tokio::time::timeout(ANSWER, self.client.simple_query(command)).await??;
+        let messages = tokio::time::timeout(ANSWER_TIMEOUT, self.client.simple_query(command)).await??;
         let found = messages.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) if row.get(0) == Some(name) => row.get(column),
             _ => None,
@@ -196,7 +196,7 @@ impl AdminConsole {
     /// # Errors
     /// If it is refused.
     pub async fn run(&self, command: &str) -> anyhow::Result<()> {
-        tokio::time::timeout(ANSWER, self.client.simple_query(command)).await??;
+        tokio::time::timeout(ANSWER_TIMEOUT, self.client.simple_query(command)).await??;
         Ok(())
     }
 }

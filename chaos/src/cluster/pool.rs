@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 use crate::cluster::Cluster;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::Spec;
-use crate::cluster::test_slot::room_unless;
+use crate::cluster::test_slot::wait_for_slot_or;
 use crate::cluster::wait::until;
 
 /// How long a cluster may take to recover from the previous test.
-const HEAL: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Shows which standbys a commit waits for.
 const COMMITS: &str = "show synchronous_standby_names";
 
@@ -75,9 +75,9 @@ impl SharedCluster {
     /// # Errors
     /// If it cannot be started or does not become healthy.
     pub async fn lend(&'static self) -> anyhow::Result<BorrowedCluster> {
-        let kept = match room_unless(|| self.take_unused()).await {
+        let kept = match wait_for_slot_or(|| self.take_unused()).await {
             Some(kept) => {
-                heal(&kept).await?;
+                recover(&kept).await?;
                 kept
             }
             None => self.make().await?,
@@ -90,7 +90,7 @@ impl SharedCluster {
             ClusterRecipe::Of(spec) => Cluster::healthy(spec()).await?,
             ClusterRecipe::By(make) => make().await?,
         };
-        let leader = cluster.wait_healthy(HEAL).await?;
+        let leader = cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
         let config = leader.get("/config").await?.json();
         let commits = leader.cell(COMMITS).await?;
         Ok(PooledCluster { cluster: Arc::new(cluster), config, commits })
@@ -103,7 +103,7 @@ impl SharedCluster {
     }
 }
 
-async fn heal(PooledCluster { cluster, config, commits }: &PooledCluster) -> anyhow::Result<()> {
+async fn recover(PooledCluster { cluster, config, commits }: &PooledCluster) -> anyhow::Result<()> {
     cluster.store.thaw();
     for node in &cluster.nodes {
         match node.pid() {
@@ -112,7 +112,7 @@ async fn heal(PooledCluster { cluster, config, commits }: &PooledCluster) -> any
         }
     }
     // Restore the configuration first: a paused cluster would not become healthy.
-    let restored = until(HEAL, "the dynamic configuration as it was", async || {
+    let restored = until(RECOVERY_TIMEOUT, "the dynamic configuration as it was", async || {
         let Some(node) = cluster.nodes.first() else { return Ok(Some(())) };
         if node.get("/config").await?.json() == *config {
             return Ok(Some(()));
@@ -121,12 +121,13 @@ async fn heal(PooledCluster { cluster, config, commits }: &PooledCluster) -> any
         Ok(None)
     });
     cluster.explain(restored.await)?;
-    let leader = cluster.wait_healthy(HEAL).await?;
+    let leader = cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
     // The servers reload a little later. Until then, commits may wait for standbys that the next test
     // stops.
-    let reloaded = until(HEAL, "commits that wait for the same standbys as at first", async || {
-        Ok((leader.cell(COMMITS).await? == *commits).then_some(()))
-    });
+    let reloaded =
+        until(RECOVERY_TIMEOUT, "commits that wait for the same standbys as at first", async || {
+            Ok((leader.cell(COMMITS).await? == *commits).then_some(()))
+        });
     cluster.explain(reloaded.await)?;
     leader.sql("drop table if exists writes").await?;
     // What the nodes did to recover does not belong to the next test.
@@ -137,7 +138,7 @@ async fn heal(PooledCluster { cluster, config, commits }: &PooledCluster) -> any
 impl BorrowedCluster {
     /// Marks the cluster as changed for good, so that no other test gets it. For example some
     /// parameters change only with a restart.
-    pub fn spend(&mut self) {
+    pub fn discard_after_test(&mut self) {
         self.spent = true;
     }
 
@@ -166,14 +167,14 @@ impl Drop for BorrowedCluster {
 }
 
 /// Ends the cluster that was unused for the longest time. Returns false if all are in use.
-pub(crate) fn make_way() -> bool {
+pub(crate) fn end_oldest() -> bool {
     let mut unused = UNUSED.lock().unwrap_or_else(PoisonError::into_inner);
     let oldest = (!unused.is_empty()).then(|| unused.remove(0));
     drop(unused);
     oldest.is_some()
 }
 
-/// Waits until a test returns a cluster. [`make_way`] may already have ended that one.
-pub(crate) async fn given_back() {
+/// Waits until a test returns a cluster. [`end_oldest`] may already have ended that one.
+pub(crate) async fn wait_for_return() {
     BACK.notified().await;
 }

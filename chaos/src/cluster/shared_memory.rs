@@ -18,7 +18,7 @@ const NAMED: &str = "/dev/shm/PostgreSQL.";
 const SMALL: u64 = 1 << 20;
 /// Minimum age of a segment before it is removed. A new segment may not be in its server's list
 /// yet. Without it the server accepts no new sessions.
-const AGED: Duration = Duration::from_secs(10);
+const MIN_AGE: Duration = Duration::from_secs(10);
 
 /// Selects the segments of a cluster: those that its users created since `since`, and those with
 /// these handles.
@@ -81,10 +81,10 @@ impl SegmentFilter {
     }
 
     /// POSIX segments that no server uses. They belong to this cluster's servers, or are older than
-    /// [`AGED`].
+    /// [`MIN_AGE`].
     #[allow(clippy::disallowed_methods, reason = "files tell their age by the wall clock")]
     fn unused_posix(&self) -> Vec<PathBuf> {
-        let aged = SystemTime::now().checked_sub(AGED);
+        let aged = SystemTime::now().checked_sub(MIN_AGE);
         let used = used_by(process::all());
         let entries = fs::read_dir(MEMORY).into_iter().flatten().flatten();
         let unused = entries.filter(|entry| {
@@ -182,7 +182,7 @@ mod tests {
         made.handles.insert(own);
         assert!(unused(&made), "a server of this cluster had it");
         made.handles.clear();
-        segment.as_file().set_modified(SystemTime::now() - AGED * 2).unwrap();
+        segment.as_file().set_modified(SystemTime::now() - MIN_AGE * 2).unwrap();
         assert!(unused(&made), "nobody has wanted it for long");
     }
 }

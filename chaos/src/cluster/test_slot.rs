@@ -42,12 +42,12 @@ impl TestSlot {
             if let Ok(permit) = CLUSTERS.try_acquire() {
                 return Ok(Self { _permit: permit });
             }
-            if pool::make_way() {
+            if pool::end_oldest() {
                 continue;
             }
             tokio::select! {
                 permit = CLUSTERS.acquire() => return Ok(Self { _permit: permit? }),
-                () = pool::given_back() => {}
+                () = pool::wait_for_return() => {}
             }
         }
     }
@@ -55,17 +55,17 @@ impl TestSlot {
 
 /// Waits until another cluster may start, or until `found` returns a cluster. It checks `found`
 /// first, so that a cluster that was just returned is reused.
-pub(crate) async fn room_unless<T>(found: impl Fn() -> Option<T>) -> Option<T> {
+pub(crate) async fn wait_for_slot_or<T>(found: impl Fn() -> Option<T>) -> Option<T> {
     loop {
         if let Some(found) = found() {
             return Some(found);
         }
-        if CLUSTERS.available_permits() > 0 || pool::make_way() {
+        if CLUSTERS.available_permits() > 0 || pool::end_oldest() {
             return None;
         }
         tokio::select! {
             _permit = CLUSTERS.acquire() => {}
-            () = pool::given_back() => {}
+            () = pool::wait_for_return() => {}
         }
     }
 }

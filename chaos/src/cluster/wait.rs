@@ -5,7 +5,7 @@ use std::time::Duration;
 use dcs::Moment;
 
 /// The shortest interval between two checks.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest interval. A long wait checks less often, to leave CPU time for other processes.
 const LONGEST_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -29,6 +29,6 @@ pub async fn until<T>(
             let last = looked.err().map(|err| format!(" (last: {err:#})")).unwrap_or_default();
             anyhow::bail!("waited {limit:?} for {what}, in vain{last}");
         }
-        tokio::time::sleep((Moment::now().since(began) / 20).clamp(LOOK, LONGEST_INTERVAL)).await;
+        tokio::time::sleep((Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL)).await;
     }
 }

@@ -12,7 +12,7 @@ use anyhow::Context;
 use crate::cluster::{packages, process};
 
 /// Timeout of a build.
-const BUILD: Duration = Duration::from_secs(1800);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The programs that are copied.
 const BINARIES: [&str; 4] = ["matriarch", "matriarchctl", "matriarch-fencer", "matriarch-guard"];
 
@@ -38,8 +38,8 @@ pub async fn build() -> anyhow::Result<PathBuf> {
         command.arg("--release");
     }
     eprintln!("building the programs of the nodes; the first time this takes minutes ...");
-    process::run(command, BUILD).await.context("build the programs of the nodes")?;
-    settle_disk().await?;
+    process::run(command, BUILD_TIMEOUT).await.context("build the programs of the nodes")?;
+    sync_disk().await?;
     Ok(target)
 }
 
@@ -59,7 +59,7 @@ pub async fn canaries() -> anyhow::Result<PathBuf> {
         command.args(["--features", "matriarch/canary"]);
         // Share the dependencies with the normal build. Only the programs are separate.
         command.env("CARGO_BUILD_BUILD_DIR", target);
-        process::run(command, BUILD).await.context("build the canaries")?;
+        process::run(command, BUILD_TIMEOUT).await.context("build the canaries")?;
     }
     let there = to.join(profile);
     anyhow::ensure!(there.join("matriarch").is_file(), "there are no canaries in {}", there.display());
@@ -170,7 +170,7 @@ fn is_younger(program: &Path) -> Option<bool> {
 
 /// Writes cached data to the disk after a build. Otherwise the first fsync of Postgres or etcd
 /// could take a minute and look like a failed disk.
-async fn settle_disk() -> anyhow::Result<()> {
+async fn sync_disk() -> anyhow::Result<()> {
     tokio::task::spawn_blocking(rustix::fs::sync).await.context("write out what the build left")
 }
 

@@ -18,7 +18,7 @@ use crate::demo::{self, DemoCluster};
 use crate::workload::Workload;
 
 /// Time between two updates on a terminal.
-const FRAME: Duration = Duration::from_millis(250);
+const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two updates in a file or pipe.
 const SLOW_FRAME: Duration = Duration::from_secs(5);
 /// Columns and lines of `top`, if the terminal is not smaller.
@@ -53,7 +53,7 @@ async fn show(stage: &DemoCluster) -> anyhow::Result<()> {
     let (columns, lines) = terminal_size().filter(|_| terminal).unwrap_or((usize::MAX, usize::MAX));
     let mut view =
         LiveView::open(&stage.cluster, (SIZE.0.min(columns), SIZE.1.min(lines.saturating_sub(3))))?;
-    let mut frame = tokio::time::interval(if terminal { FRAME } else { SLOW_FRAME });
+    let mut frame = tokio::time::interval(if terminal { FRAME_INTERVAL } else { SLOW_FRAME });
     let mut killed: Vec<&ClusterNode> = Vec::new();
     let (mut said, mut drawn) = (KEYS.to_owned(), 0);
     loop {

@@ -22,9 +22,9 @@ use crate::demo::recording::DemoRecorder;
 use crate::workload::Workload;
 
 /// Time limit of `--once`.
-const ONCE: Duration = Duration::from_secs(180);
+const ONCE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Pause of the client between two inserts.
-const PACE: Duration = Duration::from_millis(2);
+const INSERT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A cluster with HAProxy and a writing client.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl DemoCluster {
         println!("three healthy members after {took:.1} s; {} leads", leader.name);
         make_commits_wait(leader).await?;
         let front = cluster.haproxy.as_ref().context("the demo has no HAProxy")?.write;
-        let workload = Workload::start(&[front], PACE).await?;
+        let workload = Workload::start(&[front], INSERT_INTERVAL).await?;
         workload.wait_acks_after(Moment::now(), Duration::from_secs(10)).await?;
         Ok(Self { cluster, workload })
     }
@@ -116,8 +116,8 @@ pub async fn prepare(program: HaProgram, store: StoreSpec) -> anyhow::Result<()>
 pub async fn once(program: HaProgram, store: StoreSpec, record: Option<&Path>) -> anyhow::Result<()> {
     prepare(program, store).await?;
     tokio::select! {
-        played = tokio::time::timeout(ONCE, play(program, store, record)) => {
-            played.with_context(|| format!("the demo did not finish within {ONCE:?}"))?
+        played = tokio::time::timeout(ONCE_TIMEOUT, play(program, store, record)) => {
+            played.with_context(|| format!("the demo did not finish within {ONCE_TIMEOUT:?}"))?
         }
         _ = tokio::signal::ctrl_c() => bail!("interrupted; everything that was started is being stopped"),
     }

@@ -11,9 +11,9 @@ use crate::demo::DemoCluster;
 use crate::demo::live::{LiveView, SIZE};
 
 /// Time between two frames.
-const FRAME: Duration = Duration::from_millis(250);
+const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the last frame stays, before the picture begins again.
-const END: Duration = Duration::from_secs(3);
+const LAST_FRAME_TIME: Duration = Duration::from_secs(3);
 /// Width of a letter and height of a line, in pixels.
 const LETTER: (f64, f64) = (8.4, 19.0);
 /// Margin around the text, in pixels.
@@ -45,7 +45,7 @@ impl DemoRecorder {
     /// If `matriarchctl top` does not start, or ends.
     pub async fn run(&self, stage: &DemoCluster) -> anyhow::Result<Infallible> {
         let (start, mut view) = (Moment::now(), LiveView::open(&stage.cluster, SIZE)?);
-        let mut frame = tokio::time::interval(FRAME);
+        let mut frame = tokio::time::interval(FRAME_INTERVAL);
         loop {
             tokio::select! {
                 runs = view.follow() => anyhow::ensure!(runs?, "matriarchctl top has ended"),
@@ -70,7 +70,7 @@ fn svg(frames: &[DemoFrame]) -> String {
     let texts: Vec<Vec<String>> = frames.iter().map(|(_, text)| lines(text)).collect();
     let rows = texts.iter().map(Vec::len).max().unwrap_or_default();
     let columns = texts.iter().flatten().map(|line| line.chars().count()).max().unwrap_or_default();
-    let total = frames.last().map_or(END, |(at, _)| *at + END).as_secs_f64();
+    let total = frames.last().map_or(LAST_FRAME_TIME, |(at, _)| *at + LAST_FRAME_TIME).as_secs_f64();
     let size = |count: usize, one: f64| f64::from(u32::try_from(count).unwrap_or(u32::MAX)) * one;
     let (width, height) = (size(columns, LETTER.0) + 2.0 * MARGIN, size(rows, LETTER.1) + 2.0 * MARGIN);
     let mut out = format!(

@@ -26,7 +26,7 @@ use crate::workload::{InsertRecord, Workload};
 /// Time limit of each automatic action of the cluster.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause of the client between two inserts.
-const PACE: Duration = Duration::from_millis(3);
+const INSERT_INTERVAL: Duration = Duration::from_millis(3);
 /// Number of WAL segments that the primary keeps (`wal_keep_size`). This is the minimum.
 const SEGMENTS_KEPT: usize = 1;
 /// The actors in the transcript: the cluster itself and the operator.
@@ -61,7 +61,7 @@ async fn play(story: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Resu
     cluster.nodes.iter().try_for_each(ClusterNode::start)?;
     let primary = cluster.wait_healthy(TIMEOUT).await?;
     let [well, broken] = cluster.others(primary)[..] else { bail!("there are not three nodes") };
-    let workload = Workload::start(&[primary.postgres], PACE).await?;
+    let workload = Workload::start(&[primary.postgres], INSERT_INTERVAL).await?;
     until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
     let names = format!(
         "{} is the primary, {} and {} follow it, a client writes",

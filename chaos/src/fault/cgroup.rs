@@ -78,10 +78,10 @@ impl LimitedCgroup {
     /// # Errors
     /// If they cannot be moved.
     pub fn release(self) -> anyhow::Result<()> {
-        self.let_go()
+        self.move_out()
     }
 
-    fn let_go(&self) -> anyhow::Result<()> {
+    fn move_out(&self) -> anyhow::Result<()> {
         if !self.0.exists() {
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl LimitedCgroup {
 impl Drop for LimitedCgroup {
     /// Releases the processes even if the fault did not take effect.
     fn drop(&mut self) {
-        let _best_effort = self.let_go();
+        let _best_effort = self.move_out();
     }
 }
 

@@ -13,7 +13,7 @@ use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long the change may take. libfaketime reads its file once a second.
-const SEEN: Duration = Duration::from_secs(10);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The path of libfaketime, where distributions install it.
 #[must_use]
@@ -65,7 +65,7 @@ pub async fn step(faulted: &FaultedCluster, index: u8, seconds: i32) -> anyhow::
 }
 
 async fn is_off_by(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
-    let seen = until(SEEN, "the step of the clock", async || {
+    let seen = until(EFFECT_TIMEOUT, "the step of the clock", async || {
         let told: f64 = node.cell("select extract(epoch from clock_timestamp())").await?.parse()?;
         let off = told - now();
         anyhow::ensure!((off - f64::from(seconds)).abs() < 5.0, "{} is off by {off:.0} s", node.name);
@@ -78,7 +78,7 @@ async fn is_off_by(node: &ClusterNode, seconds: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the time of Postgres does not return.
-pub async fn right(faulted: &FaultedCluster, index: u8) -> anyhow::Result<()> {
+pub async fn reset(faulted: &FaultedCluster, index: u8) -> anyhow::Result<()> {
     let node = faulted.node(index)?;
     set(node, 0)?;
     if node.postmaster().is_none() {

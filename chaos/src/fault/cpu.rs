@@ -25,7 +25,7 @@ pub enum CpuLimit {
 ///
 /// # Errors
 /// If the processes were never held back.
-pub async fn starve(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::Result<InjectedFault> {
+pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::Result<InjectedFault> {
     let node = faulted.node(index)?;
     let (period, quota) = (PERIOD.as_micros(), PERIOD.as_micros() * u128::from(percent) / 100);
     let limits = [
@@ -63,7 +63,7 @@ impl CpuLimit {
     ///
     /// # Errors
     /// If the processes cannot be moved out of the group.
-    pub fn feed(self) -> anyhow::Result<()> {
+    pub fn remove_limit(self) -> anyhow::Result<()> {
         match self {
             Self::Group(group) => group.release(),
             Self::Turns(_) => Ok(()),

@@ -44,7 +44,7 @@ impl Throttle {
                 let stopped = victims();
                 stopped.iter().for_each(|pid| signal(*pid, Signal::STOP));
                 let last = over(share.stands);
-                if stopped.iter().any(|pid| stands_still(*pid)) {
+                if stopped.iter().any(|pid| is_stopped(*pid)) {
                     counted.fetch_add(1, Ordering::Relaxed);
                 }
                 stopped.iter().for_each(|pid| signal(*pid, Signal::CONT));
@@ -72,7 +72,7 @@ impl Drop for Throttle {
     }
 }
 
-fn stands_still(pid: i32) -> bool {
+fn is_stopped(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cluster::disk::{LIMIT, fill, image, tool};
+use crate::cluster::disk::{TIMEOUT, fill, image, tool};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::{packages, process};
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// If a test write takes longer than this, the volume counts as stalled.
-const STALLED: Duration = Duration::from_secs(1);
+const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// A disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ fn volume(node: &ClusterNode) -> anyhow::Result<PathBuf> {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn trouble(
+pub async fn inject(
     faulted: &FaultedCluster,
     index: u8,
     trouble: DiskFault,
@@ -74,7 +74,7 @@ async fn can_write(at: &Path) -> anyhow::Result<bool> {
     command.args(["if=/dev/zero", &target, "bs=8192", "count=1", "conv=fsync", "status=none"]);
     // A blocked write keeps its process until the volume is thawed. Do not wait for it.
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let deadline = dcs::Moment::now() + STALLED;
+    let deadline = dcs::Moment::now() + STALL_TIME;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status.success());
@@ -109,7 +109,7 @@ pub async fn recover(faulted: &FaultedCluster, index: u8, trouble: DiskFault) ->
             // fsck exits with 1 if it corrected errors.
             let mut check = Command::new(packages::find("fsck.ext4").context("fsck.ext4 is missing")?);
             check.args(["-p", &image(&at).display().to_string()]);
-            let checked = process::end_of(check, LIMIT).await?;
+            let checked = process::end_of(check, TIMEOUT).await?;
             anyhow::ensure!(matches!(checked.code, Some(0 | 1)), "fsck: {}{}", checked.out, checked.err);
             tool("mount", &["-o", "loop", &image(&at).display().to_string(), &text]).await?;
             faulted.start(&[index])?;

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// If no process reached the limit.
-pub async fn squeeze(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
+pub async fn limit(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow::Result<InjectedFault> {
     let bytes = (u64::from(mebibytes) << 20).to_string();
     let limits = [("memory.limit_in_bytes", bytes.clone()), ("memory.max", bytes)];
     let group = LimitedCgroup::of(faulted, index, &["memory"], &limits)?;

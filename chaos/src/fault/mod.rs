@@ -186,14 +186,14 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
             let (number, _) = partition::cut(faulted, node, Partition::Everything).await?;
             processes::host_dies(faulted, node, Some(number)).await
         }
-        Fault::Partition(partition) => partition::part(faulted, node, partition).await,
-        Fault::PacketsLost(percent) => partition::lose(faulted, node, percent).await,
-        Fault::Store(loss) => store::lose(faulted, loss).await,
-        Fault::DiskFull => disk::trouble(faulted, node, disk::DiskFault::Full).await,
-        Fault::DiskReadOnly => disk::trouble(faulted, node, disk::DiskFault::ReadOnly).await,
-        Fault::DiskStalls => disk::trouble(faulted, node, disk::DiskFault::Stalled).await,
-        Fault::Starved(percent) => cpu::starve(faulted, node, percent).await,
-        Fault::Squeezed(mebibytes) => memory::squeeze(faulted, node, mebibytes).await,
+        Fault::Partition(partition) => partition::inject(faulted, node, partition).await,
+        Fault::PacketsLost(percent) => partition::drop_packets(faulted, node, percent).await,
+        Fault::Store(loss) => store::inject(faulted, loss).await,
+        Fault::DiskFull => disk::inject(faulted, node, disk::DiskFault::Full).await,
+        Fault::DiskReadOnly => disk::inject(faulted, node, disk::DiskFault::ReadOnly).await,
+        Fault::DiskStalls => disk::inject(faulted, node, disk::DiskFault::Stalled).await,
+        Fault::Starved(percent) => cpu::limit(faulted, node, percent).await,
+        Fault::Squeezed(mebibytes) => memory::limit(faulted, node, mebibytes).await,
         Fault::Operator(act) => operator::act(faulted, node, act, scheduled.lasts()).await,
         Fault::ClockSteps(seconds) => clock::step(faulted, node, seconds).await,
     }
@@ -206,23 +206,23 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
 pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
     match undo {
         FaultRepair::None => Ok(()),
-        FaultRepair::Continue(pids) => processes::go_on(&pids),
+        FaultRepair::Continue(pids) => processes::resume(&pids),
         FaultRepair::Release(held) => held.release(),
         FaultRepair::Start(nodes) => faulted.start(&nodes),
-        FaultRepair::Mend(number) => partition::mend(faulted, number).await,
+        FaultRepair::Mend(number) => partition::repair(faulted, number).await,
         FaultRepair::MendAndStart(number, nodes) => {
-            partition::mend(faulted, number).await?;
+            partition::repair(faulted, number).await?;
             faulted.start(&nodes)
         }
         FaultRepair::Store(recovery) => store::recover(faulted, recovery).await,
         FaultRepair::Disk(node, trouble) => disk::recover(faulted, node, trouble).await,
-        FaultRepair::Feed(hungry) => hungry.feed(),
+        FaultRepair::Feed(hungry) => hungry.remove_limit(),
         FaultRepair::Relax(node, group) => {
             group.release()?;
             faulted.start(&[node])
         }
-        FaultRepair::Clock(node) => clock::right(faulted, node).await,
-        FaultRepair::Operator(after) => operator::afterwards(faulted, after).await,
+        FaultRepair::Clock(node) => clock::reset(faulted, node).await,
+        FaultRepair::Operator(after) => operator::clean_up(faulted, after).await,
     }
 }
 

@@ -19,9 +19,9 @@ use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long an action may take to have an effect.
-const SEEN: Duration = Duration::from_secs(30);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an operator retries a reinitialization. Other faults may block it.
-const ASKS: Duration = Duration::from_secs(120);
+const REINIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Prefix of data directories that an operator moved aside.
 pub const MOVED_ASIDE: &str = "looked-at-";
@@ -120,7 +120,7 @@ async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Re
     let before = std::fs::read_to_string(&log).unwrap_or_default();
     // The node may be fenced before `pg_promote()` answers. Look at the effect instead.
     let answer = node.cell("select pg_promote(false)").await?;
-    let effect = until(SEEN, "the promotion to show", async || {
+    let effect = until(EFFECT_TIMEOUT, "the promotion to show", async || {
         let ended = std::fs::read_to_string(&log).unwrap_or_default() != before;
         let is_primary = matches!(node.cell("select pg_is_in_recovery()").await.as_deref(), Ok("f"));
         Ok((ended || is_primary).then_some(()))
@@ -133,7 +133,7 @@ async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Re
 
 async fn cancel_waits(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let sql = "select count(pg_cancel_backend(pid)) from pg_stat_activity where wait_event = 'SyncRep'";
-    let cancelled = until(SEEN, "a commit that waits for a standby", async || {
+    let cancelled = until(EFFECT_TIMEOUT, "a commit that waits for a standby", async || {
         let count = node.cell(sql).await?;
         Ok((count != "0").then_some(count))
     });
@@ -151,8 +151,9 @@ async fn stop_postgres(
     let mut command = Command::new(faulted.cluster.tools.postgres.join("pg_ctl"));
     command.args(["stop", "-m", "fast", "-W", "-D"]).arg(node.data()).current_dir(&node.dir);
     RunAs::choose()?.apply(&mut command);
-    process::run(command, SEEN).await?;
-    let gone = until(SEEN, "the postmaster to end", async || Ok(process::is_over(before).then_some(())));
+    process::run(command, EFFECT_TIMEOUT).await?;
+    let gone =
+        until(EFFECT_TIMEOUT, "the postmaster to end", async || Ok(process::is_over(before).then_some(())));
     gone.await?;
     Ok(InjectedFault::hit(index, format!("an operator ran pg_ctl stop on {}", node.name), FaultRepair::None))
 }
@@ -205,8 +206,9 @@ async fn second_node(
     let twin = ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose()?)?;
     carry_namespace(&node.dir, &twin.dir)?;
     twin.start()?;
-    let tried =
-        until(SEEN, "the second daemon to do something", async || Ok((!twin.log().is_empty()).then_some(())));
+    let tried = until(EFFECT_TIMEOUT, "the second daemon to do something", async || {
+        Ok((!twin.log().is_empty()).then_some(()))
+    });
     tried.await?;
     let words = format!("a second daemon calls itself {}", node.name);
     Ok(InjectedFault::hit(index, words, FaultRepair::Operator(OperatorCleanup::End(Box::new(twin)))))
@@ -231,7 +233,7 @@ async fn restart_storm(
     while dcs::Moment::now() < end {
         // Alternate between a clean stop and SIGKILL.
         if restarts % 2 == 0 {
-            node.stop(SEEN).await?;
+            node.stop(EFFECT_TIMEOUT).await?;
         } else {
             node.kill_coordinator();
         }
@@ -260,7 +262,7 @@ async fn switchover(
             answer.body.trim()
         )));
     }
-    let moved = until(SEEN, "another leader", async || {
+    let moved = until(EFFECT_TIMEOUT, "another leader", async || {
         Ok(faulted.cluster.leader().await.is_some_and(|now| now.name != node.name).then_some(()))
     });
     moved.await?;
@@ -276,8 +278,9 @@ async fn bad_configuration(index: u8, node: &ClusterNode) -> anyhow::Result<Inje
     let log = node.log().len();
     std::fs::write(node.file(), format!("{before}\nttl: -1\npostgresql: [wrong\n"))?;
     node.signal(Signal::HUP);
-    let complained =
-        until(SEEN, "a complaint about the file", async || Ok((node.log().len() > log).then_some(())));
+    let complained = until(EFFECT_TIMEOUT, "a complaint about the file", async || {
+        Ok((node.log().len() > log).then_some(()))
+    });
     complained.await?;
     let words = format!("the file of {} was edited into nonsense", node.name);
     Ok(InjectedFault::hit(index, words, FaultRepair::Operator(OperatorCleanup::Correct(index, before))))
@@ -298,10 +301,10 @@ async fn restart_in_turn(
     for index in faulted.all() {
         let node = faulted.node(index)?;
         let before = node.pid();
-        node.stop(SEEN).await?;
+        node.stop(EFFECT_TIMEOUT).await?;
         change(node);
         faulted.start_node(node)?;
-        let is_back = until(SEEN, "a restarted daemon to answer", async || {
+        let is_back = until(EFFECT_TIMEOUT, "a restarted daemon to answer", async || {
             Ok((node.pid() != before && node.code("/liveness").await == 200).then_some(()))
         });
         is_back.await?;
@@ -313,13 +316,13 @@ async fn restart_in_turn(
 /// Reinitializes the node unless it is a healthy replica again. If the node refuses because
 /// acknowledged data may be lost, the operator moves the data directory aside. Then the node clones
 /// itself.
-async fn remake(faulted: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
+async fn reinitialize_if_needed(faulted: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
     if node.code("/replica").await == 200 {
         return Ok(Some(()));
     }
     let answer = node.send("POST", "/reinitialize", &json!({})).await?;
     if answer.body.contains("acknowledged_data_at_risk") {
-        node.stop(SEEN).await?;
+        node.stop(EFFECT_TIMEOUT).await?;
         let moved = move_aside(node);
         faulted.start_node(node)?;
         return moved.map(Some);
@@ -338,7 +341,7 @@ fn move_aside(node: &ClusterNode) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If it fails.
-pub async fn afterwards(faulted: &FaultedCluster, after: OperatorCleanup) -> anyhow::Result<()> {
+pub async fn clean_up(faulted: &FaultedCluster, after: OperatorCleanup) -> anyhow::Result<()> {
     match after {
         OperatorCleanup::End(twin) => {
             twin.kill();
@@ -347,7 +350,10 @@ pub async fn afterwards(faulted: &FaultedCluster, after: OperatorCleanup) -> any
         }
         OperatorCleanup::Remake(index) => {
             let node = faulted.node(index)?;
-            until(ASKS, "a new copy that was asked for", async || remake(faulted, node).await).await?;
+            until(REINIT_TIMEOUT, "a new copy that was asked for", async || {
+                reinitialize_if_needed(faulted, node).await
+            })
+            .await?;
             faulted.start(&[index])
         }
         OperatorCleanup::Correct(index, text) => {

@@ -120,7 +120,7 @@ pub async fn cut(
     if after.as_ref().is_ok_and(|after| !after.contains(&true)) {
         return Ok((number, cuts));
     }
-    faulted.mend(number).await?;
+    faulted.repair(number).await?;
     let after = after?;
     let open = probes.iter().zip(&after).filter(|(_, open)| **open).map(|(cut, _)| cut.to_string());
     anyhow::bail!("the partition did not take: {} still answers", open.collect::<Vec<_>>().join(", "))
@@ -130,7 +130,11 @@ pub async fn cut(
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn part(faulted: &FaultedCluster, node: u8, partition: Partition) -> anyhow::Result<InjectedFault> {
+pub async fn inject(
+    faulted: &FaultedCluster,
+    node: u8,
+    partition: Partition,
+) -> anyhow::Result<InjectedFault> {
     let (number, cuts) = cut(faulted, node, partition).await?;
     let name = &faulted.node(node)?.name;
     let words = format!("{partition:?} around {name}: {} lines carry nothing any more", cuts.len());
@@ -141,7 +145,7 @@ pub async fn part(faulted: &FaultedCluster, node: u8, partition: Partition) -> a
 ///
 /// # Errors
 /// If the hosts are not network namespaces.
-pub async fn lose(faulted: &FaultedCluster, node: u8, percent: u8) -> anyhow::Result<InjectedFault> {
+pub async fn drop_packets(faulted: &FaultedCluster, node: u8, percent: u8) -> anyhow::Result<InjectedFault> {
     anyhow::ensure!(
         faulted.cluster.spec.hosts == HostKind::Namespaces,
         "packets are lost between namespaces only"
@@ -157,9 +161,9 @@ pub async fn lose(faulted: &FaultedCluster, node: u8, percent: u8) -> anyhow::Re
 ///
 /// # Errors
 /// If it does not work in time.
-pub async fn mend(faulted: &FaultedCluster, number: u32) -> anyhow::Result<()> {
+pub async fn repair(faulted: &FaultedCluster, number: u32) -> anyhow::Result<()> {
     let gone: Vec<Cut> =
-        faulted.mend(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
+        faulted.repair(number).await?.into_iter().filter(|cut| cut.to != Host::Proxy).collect();
     // Test one connection from a node to the store. If there is none, do not wait.
     let probe = gone
         .iter()
@@ -182,7 +186,7 @@ async fn answers(faulted: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<b
             (from, Host::Clients) => (Host::Clients, from),
             (from, to) => (from, to),
         };
-        let Some(at) = door(faulted, to, cut.port) else { return Ok(false) };
+        let Some(at) = test_address(faulted, to, cut.port) else { return Ok(false) };
         let cluster = &faulted.cluster;
         let knock = ConnectProbe { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
         cluster.hosts.reaches(&knock).await
@@ -191,7 +195,7 @@ async fn answers(faulted: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<b
 }
 
 /// The address to test on a host.
-fn door(faulted: &FaultedCluster, host: Host, port: Option<Port>) -> Option<SocketAddr> {
+fn test_address(faulted: &FaultedCluster, host: Host, port: Option<Port>) -> Option<SocketAddr> {
     let net = faulted.cluster.net();
     let at = |port: u16| Some(SocketAddr::from((net.front(host.number()), port)));
     match (host, port) {

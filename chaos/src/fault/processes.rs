@@ -19,9 +19,9 @@ use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// How long a signal may take to have an effect.
-const SEEN: Duration = Duration::from_secs(5);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a short-lived process.
-const APPEARS: Duration = Duration::from_secs(40);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often to look for it. Some processes run only for milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -122,7 +122,7 @@ pub async fn kill(
         let answer = node.send("POST", "/reinitialize", &json!({"force": true})).await?;
         anyhow::ensure!(answer.status < 300, "{} refuses to be made anew: {}", node.name, answer.body);
     }
-    let limit = if part.is_short_lived() { APPEARS.max(lasts) } else { Duration::from_millis(500) };
+    let limit = if part.is_short_lived() { PROCESS_TIMEOUT.max(lasts) } else { Duration::from_millis(500) };
     let Some(pids) = appears(node, part, limit).await else {
         return Ok(InjectedFault::Missed(format!("{} has no {part:?} within {limit:?}", node.name)));
     };
@@ -135,7 +135,7 @@ pub async fn kill(
         NodeProcess::Daemon => node.kill_coordinator(),
         _ => victims.iter().for_each(|pid| process::signal(*pid, Signal::KILL)),
     }
-    let gone = until(SEEN, "the end of what was killed", async || {
+    let gone = until(EFFECT_TIMEOUT, "the end of what was killed", async || {
         // The daemon is our child process. [`ClusterNode::pid`] collects its exit status.
         let _collected = node.pid();
         Ok(victims.iter().all(|pid| process::is_over(*pid)).then_some(()))
@@ -172,7 +172,7 @@ pub async fn freeze(faulted: &FaultedCluster, index: u8, part: NodeProcess) -> a
         return super::store::freeze_leader(faulted).await;
     }
     let node = faulted.node(index)?;
-    let limit = if part.is_short_lived() { APPEARS } else { Duration::from_millis(500) };
+    let limit = if part.is_short_lived() { PROCESS_TIMEOUT } else { Duration::from_millis(500) };
     let Some(pids) = appears(node, part, limit).await else {
         return Ok(InjectedFault::Missed(format!("{} has no {part:?}", node.name)));
     };
@@ -186,11 +186,11 @@ pub async fn freeze(faulted: &FaultedCluster, index: u8, part: NodeProcess) -> a
         ));
     }
     pids.iter().for_each(|pid| process::signal(*pid, Signal::STOP));
-    let still = until(SEEN, "what was frozen to stand still", async || {
-        Ok(pids.iter().all(|pid| stands_still(*pid) || process::is_over(*pid)).then_some(()))
+    let still = until(EFFECT_TIMEOUT, "what was frozen to stand still", async || {
+        Ok(pids.iter().all(|pid| is_stopped(*pid) || process::is_over(*pid)).then_some(()))
     });
     if let Err(error) = still.await {
-        go_on(&pids)?;
+        resume(&pids)?;
         return Err(error.context(format!("SIGSTOP of {part:?} on {} did not take", node.name)));
     }
     let words = format!("{} of {} frozen ({pids:?} stands still)", in_words(part), node.name);
@@ -201,11 +201,11 @@ pub async fn freeze(faulted: &FaultedCluster, index: u8, part: NodeProcess) -> a
 ///
 /// # Errors
 /// If one stays stopped.
-pub fn go_on(pids: &[i32]) -> anyhow::Result<()> {
+pub fn resume(pids: &[i32]) -> anyhow::Result<()> {
     for pid in pids.iter().filter(|pid| !process::is_over(**pid)) {
         process::signal(*pid, Signal::CONT);
         anyhow::ensure!(
-            !stands_still(*pid) || process::is_over(*pid),
+            !is_stopped(*pid) || process::is_over(*pid),
             "process {pid} does not go on after SIGCONT"
         );
     }
@@ -214,7 +214,7 @@ pub fn go_on(pids: &[i32]) -> anyhow::Result<()> {
 
 /// True if the kernel reports the process as stopped.
 #[must_use]
-pub fn stands_still(pid: i32) -> bool {
+pub fn is_stopped(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T') || rest.starts_with('t'))
 }

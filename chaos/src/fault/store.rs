@@ -15,9 +15,9 @@ use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault, Partition, partition, processes};
 
 /// How long an effect may take.
-const SEEN: Duration = Duration::from_secs(10);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the store may take to recover.
-const WHOLE: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What fails or is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub enum StoreRepair {
 ///
 /// # Errors
 /// If it has no effect.
-pub async fn lose(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Result<InjectedFault> {
+pub async fn inject(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Result<InjectedFault> {
     match loss {
         StoreFault::Leader => kill_leader(faulted).await,
         StoreFault::LeaderFrozen => freeze_leader(faulted).await,
@@ -120,7 +120,7 @@ pub async fn lose(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Result<
 
 /// Waits until the key was changed or deleted.
 async fn changed(faulted: &FaultedCluster, name: &str, before: u64) -> anyhow::Result<()> {
-    let seen = until(SEEN, "the change of a key", async || {
+    let seen = until(EFFECT_TIMEOUT, "the change of a key", async || {
         let now = faulted.cluster.store.get(name).await?;
         Ok((now.map(|key| key.modified) != Some(before)).then_some(()))
     });
@@ -159,12 +159,9 @@ pub async fn freeze_leader(faulted: &FaultedCluster) -> anyhow::Result<InjectedF
     let index = etcd.leading().await?;
     let pid = etcd.pid(index).context("the leading member of etcd does not run")?;
     etcd.signal_member(index, Signal::STOP);
-    let still =
-        until(
-            SEEN,
-            "a frozen member to stand still",
-            async || Ok(processes::stands_still(pid).then_some(())),
-        );
+    let still = until(EFFECT_TIMEOUT, "a frozen member to stand still", async || {
+        Ok(processes::is_stopped(pid).then_some(()))
+    });
     if let Err(error) = still.await {
         etcd.signal_member(index, Signal::CONT);
         return Err(error);
@@ -189,8 +186,8 @@ async fn silence(faulted: &FaultedCluster) -> anyhow::Result<InjectedFault> {
         ClusterStore::Etcd(etcd) => {
             etcd.signal(Signal::STOP);
             let pids: Vec<i32> = (0..etcd.members()).filter_map(|index| etcd.pid(index)).collect();
-            let still = until(SEEN, "the frozen store to stand still", async || {
-                Ok(pids.iter().all(|pid| processes::stands_still(*pid)).then_some(()))
+            let still = until(EFFECT_TIMEOUT, "the frozen store to stand still", async || {
+                Ok(pids.iter().all(|pid| processes::is_stopped(*pid)).then_some(()))
             });
             let frozen = still.await;
             if frozen.is_err() || etcd.revision().await.is_ok() {
@@ -218,7 +215,7 @@ async fn everything(etcd: &EtcdCluster) -> anyhow::Result<InjectedFault> {
     etcd.signal(Signal::KILL);
     etcd.forget().await?;
     (0..etcd.members()).try_for_each(|index| etcd.start_member(index))?;
-    etcd.wait_ready(WHOLE).await?;
+    etcd.wait_ready(RECOVERY_TIMEOUT).await?;
     let words = format!("etcd has forgotten everything ({before} keys), and is a new cluster");
     Ok(InjectedFault::all(words, FaultRepair::None))
 }
@@ -238,7 +235,7 @@ pub async fn recover(faulted: &FaultedCluster, recovery: StoreRepair) -> anyhow:
         StoreRepair::Thaw => etcd.signal(Signal::CONT),
         StoreRepair::Space => etcd.alarm_no_space(false).await?,
     }
-    etcd.wait_ready(WHOLE).await?;
+    etcd.wait_ready(RECOVERY_TIMEOUT).await?;
     if recovery == StoreRepair::Everything {
         faulted.start(&faulted.all())?;
     }

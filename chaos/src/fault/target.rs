@@ -116,7 +116,7 @@ impl FaultedCluster {
         node.start_with(&args, &env)
     }
 
-    /// Adds cuts to the active ones. Returns a number for [`FaultedCluster::mend`].
+    /// Adds cuts to the active ones. Returns a number for [`FaultedCluster::repair`].
     ///
     /// # Errors
     /// If hosts of this kind do not support these cuts.
@@ -136,7 +136,7 @@ impl FaultedCluster {
     ///
     /// # Errors
     /// If the filters cannot be changed.
-    pub async fn mend(&self, number: u32) -> anyhow::Result<BTreeSet<Cut>> {
+    pub async fn repair(&self, number: u32) -> anyhow::Result<BTreeSet<Cut>> {
         let (gone, all) = {
             let mut known = self.cuts();
             let gone = known.in_force.remove(&number).unwrap_or_default();

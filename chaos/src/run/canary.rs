@@ -82,7 +82,7 @@ pub struct CanaryArgs {
 /// # Errors
 /// If a canary cannot be run.
 pub async fn run(args: &CanaryArgs) -> anyhow::Result<ExitCode> {
-    let machine = MachineFeatures::look(args.hosts).await?;
+    let machine = MachineFeatures::detect(args.hosts).await?;
     std::fs::create_dir_all(&args.to).with_context(|| format!("make {}", args.to.display()))?;
     let chosen = if args.canaries.is_empty() {
         crate::cluster::canary::Canary::ALL.to_vec()
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn every_canary_has_a_scenario_and_an_invariant() {
-        let invariants: Vec<String> = check::judge(&check::bad_history::honest())
+        let invariants: Vec<String> = check::judge(&check::bad_history::valid_history())
             .into_iter()
             .map(|verdict| verdict.invariant)
             .collect();

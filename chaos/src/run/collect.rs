@@ -20,9 +20,9 @@ use crate::fault::operator::MOVED_ASIDE;
 use crate::workload::history::lsn;
 
 /// How long a standby may take to replay the leader's WAL.
-const REPLAY: Duration = Duration::from_secs(20);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one query.
-const QUERY: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fills in the end of a run with everything that can be read.
 pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
@@ -54,15 +54,15 @@ pub async fn end(faulted: &FaultedCluster, mut end: FinalState) -> FinalState {
 }
 
 async fn rows(leader: &ClusterNode, end: &mut FinalState) -> anyhow::Result<()> {
-    let session = SqlSession::open(leader.postgres, QUERY).await?;
-    let ids = session.rows("select id from writes", QUERY).await?;
+    let session = SqlSession::open(leader.postgres, QUERY_TIMEOUT).await?;
+    let ids = session.rows("select id from writes", QUERY_TIMEOUT).await?;
     end.present = ids.iter().flatten().map(|id| id.parse()).collect::<Result<_, _>>()?;
-    for row in session.rows("select id, v from registers", QUERY).await? {
+    for row in session.rows("select id, v from registers", QUERY_TIMEOUT).await? {
         if let [id, value] = row.as_slice() {
             end.registers.insert(id.parse()?, value.parse()?);
         }
     }
-    let money = session.rows("select sum(balance) from accounts", QUERY).await?;
+    let money = session.rows("select sum(balance) from accounts", QUERY_TIMEOUT).await?;
     end.money = money.into_iter().flatten().next().and_then(|sum| sum.parse().ok());
     Ok(())
 }
@@ -71,7 +71,7 @@ async fn rows(leader: &ClusterNode, end: &mut FinalState) -> anyhow::Result<()> 
 async fn same_rows(leader: &ClusterNode, replica: &ClusterNode) -> anyhow::Result<()> {
     let position = leader.cell("select pg_current_wal_lsn()").await?;
     let sql = format!("select pg_last_wal_replay_lsn() >= '{position}'");
-    until(REPLAY, "a replica to replay everything", async || {
+    until(REPLAY_TIMEOUT, "a replica to replay everything", async || {
         Ok((replica.cell(&sql).await? == "t").then_some(()))
     })
     .await?;

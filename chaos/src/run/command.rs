@@ -90,7 +90,7 @@ pub async fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_all(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let mut machine = MachineFeatures::look(args.hosts).await?;
+    let mut machine = MachineFeatures::detect(args.hosts).await?;
     machine.older.clone_from(&args.older);
     if let Some(why) = &machine.because {
         println!("hosts are {}: {why}", machine.hosts);
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn the_schedule_of_a_report_is_read_back() {
         let dir = tempfile::tempdir().unwrap();
-        let history = crate::check::bad_history::honest();
+        let history = crate::check::bad_history::valid_history();
         let (name, well) = write(&history, dir.path()).unwrap();
         assert!(well);
         let file = dir.path().join(format!("{name}.json"));

@@ -29,7 +29,7 @@ impl MachineFeatures {
     ///
     /// # Errors
     /// If the user asked for namespaces and this machine does not allow them.
-    pub async fn look(hosts: Option<HostKind>) -> anyhow::Result<Self> {
+    pub async fn detect(hosts: Option<HostKind>) -> anyhow::Result<Self> {
         let (hosts, because) = match hosts {
             Some(HostKind::Namespaces) => {
                 crate::cluster::hosts::netns::works().await?;

@@ -25,11 +25,11 @@ use crate::workload::clients::RunningClients;
 use crate::workload::history::HistoryWriter;
 
 /// How long a new cluster may take to become healthy.
-const START: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval between two reads of the leader key. A read times out after five intervals.
-const STORE: Duration = Duration::from_millis(200);
+const STORE_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two progress lines.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints events of the run.
 #[derive(Debug, Clone, Copy)]
@@ -74,7 +74,7 @@ pub async fn play(
         }
         faulted.start_node(node)?;
     }
-    let leader = faulted.cluster.wait_healthy(START).await?;
+    let leader = faulted.cluster.wait_healthy(START_TIMEOUT).await?;
     clients::tables(leader).await?;
     if schedule.commits.are_kept() {
         commits_wait(&faulted.cluster).await?;
@@ -92,7 +92,7 @@ pub async fn play(
 }
 
 async fn commits_wait(cluster: &Cluster) -> anyhow::Result<()> {
-    let waits = until(START, "commits that wait for a replica", async || {
+    let waits = until(START_TIMEOUT, "commits that wait for a replica", async || {
         let (leader, _) = cluster.roles().await?;
         let sql = "select count(*) from pg_stat_replication where sync_state in ('sync', 'quorum')";
         Ok((leader.cell(sql).await? != "0").then_some(()))
@@ -118,7 +118,7 @@ async fn under_clients(
     let (happenings, end) = {
         let course = async {
             let happenings = faults(schedule, faulted, history_writer, printer).await;
-            let end = settle(schedule, faulted, (&running_clients, history_writer), printer).await;
+            let end = wait_for_recovery(schedule, faulted, (&running_clients, history_writer), printer).await;
             (happenings, end)
         };
         tokio::select! {
@@ -163,7 +163,7 @@ async fn faults(
 ) -> Vec<FaultRecord> {
     let start = Moment::now();
     let each =
-        schedule.faults.iter().map(|scheduled| one(start, scheduled, faulted, history_writer, printer));
+        schedule.faults.iter().map(|scheduled| run_fault(start, scheduled, faulted, history_writer, printer));
     let mut under_way: FuturesUnordered<_> = each.collect();
     let mut happenings = Vec::new();
     while let Some(happening) = under_way.next().await {
@@ -175,7 +175,7 @@ async fn faults(
     happenings
 }
 
-async fn one(
+async fn run_fault(
     start: Moment,
     scheduled: &ScheduledFault,
     faulted: &FaultedCluster,
@@ -224,7 +224,7 @@ async fn one(
 }
 
 /// Waits until the cluster is healthy again without help, after the last fault has ended.
-async fn settle(
+async fn wait_for_recovery(
     schedule: &Schedule,
     faulted: &FaultedCluster,
     clients: (&RunningClients, &HistoryWriter),
@@ -274,7 +274,7 @@ async fn store_watch(
 ) {
     let (name, mut last) = (faulted.cluster.key("leader"), String::new());
     loop {
-        let looked = tokio::time::timeout(STORE * 5, faulted.cluster.store.get(&name)).await;
+        let looked = tokio::time::timeout(STORE_INTERVAL * 5, faulted.cluster.store.get(&name)).await;
         if let Ok(Ok(key)) = looked {
             let holder = key.map_or_else(|| "nobody".to_owned(), |key| key.value);
             let at = history_writer.now();
@@ -284,7 +284,7 @@ async fn store_watch(
                 last = holder;
             }
         }
-        tokio::time::sleep(STORE).await;
+        tokio::time::sleep(STORE_INTERVAL).await;
     }
 }
 
@@ -292,11 +292,11 @@ async fn store_watch(
 async fn progress(running_clients: &RunningClients, history_writer: &HistoryWriter, printer: RunPrinter) {
     let mut before = 0;
     loop {
-        tokio::time::sleep(PROGRESS).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
         let ((acked, newest), now) = (running_clients.acked(), history_writer.now());
         let silent = seconds(now.saturating_sub(newest.unwrap_or_default()));
         let out = if silent > 0.5 { format!(", OUT for {silent:.1} s") } else { String::new() };
-        let rate = (acked - before) as f64 / PROGRESS.as_secs_f64();
+        let rate = (acked - before) as f64 / PROGRESS_INTERVAL.as_secs_f64();
         printer.say(now, &format!("{acked} rows acknowledged, {rate:.0}/s{out}"));
         before = acked;
     }

@@ -171,10 +171,10 @@ mod tests {
 
     #[test]
     fn a_page_says_what_was_kept_and_what_was_broken() {
-        let honest = bad_history::honest();
+        let honest = bad_history::valid_history();
         let page = html(&honest, &check::judge(&honest));
         assert!(page.contains("every invariant was kept") && page.contains("<svg"), "{page}");
-        let mut lossy = bad_history::honest();
+        let mut lossy = bad_history::valid_history();
         lossy.end.present.remove(&7);
         let verdicts = check::judge(&lossy);
         let page = html(&lossy, &verdicts);

@@ -14,9 +14,9 @@ use crate::cluster::{Cluster, http};
 use crate::workload::history::HistoryWriter;
 
 /// Interval between two checks.
-const PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a request for a node's role.
-const ANSWER: Duration = Duration::from_millis(800);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Everything observed so far.
 #[derive(Debug, Clone, Default)]
@@ -63,7 +63,7 @@ pub async fn watch(
     history_writer: HistoryWriter,
     stop: watch::Receiver<bool>,
 ) {
-    let mut beat = tokio::time::interval(PACE);
+    let mut beat = tokio::time::interval(POLL_INTERVAL);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stop.borrow() {
         beat.tick().await;
@@ -72,7 +72,7 @@ pub async fn watch(
         let mut seen = notes.open();
         note(seen.roles.entry(node.index).or_default(), &role, at);
         if let Some((inode, served)) = directory(&node.data) {
-            look(&mut seen.directories, node.index, (inode, served), at);
+            note_directory(&mut seen.directories, node.index, (inode, served), at);
         }
     }
 }
@@ -83,7 +83,7 @@ pub fn holder(notes: &SharedObservations, holder: Option<&str>, at: u64) {
 }
 
 async fn role(rest: SocketAddr) -> String {
-    let Ok(answer) = http::request(rest, "GET", "/patroni", None, ANSWER).await else {
+    let Ok(answer) = http::request(rest, "GET", "/patroni", None, ANSWER_TIMEOUT).await else {
         return "silent".to_owned();
     };
     let body = answer.json();
@@ -116,7 +116,7 @@ fn note(stretches: &mut Vec<Period>, what: &str, at: u64) {
     }
 }
 
-fn look(directories: &mut Vec<ObservedDataDir>, node: u8, (inode, served): (u64, bool), at: u64) {
+fn note_directory(directories: &mut Vec<ObservedDataDir>, node: u8, (inode, served): (u64, bool), at: u64) {
     let own = directories.iter_mut().rev().find(|known| known.node == node);
     match own {
         Some(known) if known.inode == inode => {

@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn the_outage_of_a_failover_is_in_the_picture() {
-        let history = bad_history::honest();
+        let history = bad_history::valid_history();
         let out: Vec<_> =
             availability(&history).into_iter().filter(|stretch| stretch.what.starts_with("out")).collect();
         assert_eq!(out.len(), 1, "{out:?}");

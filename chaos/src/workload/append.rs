@@ -17,7 +17,7 @@ use crate::workload::history::{AttemptOutcome, ClientConnection, HistoryWriter, 
 /// Creates the table.
 pub const TABLE: &str = "create table if not exists lists (key bigint primary key, vals text not null)";
 /// Timeout of one statement.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of lists in use at a time.
 const HOT: i64 = 6;
 /// Appends per list before a new list replaces it, so that reads stay short.
@@ -89,7 +89,7 @@ async fn once(
     let (outcome, rows) = attempt(
         session,
         "begin isolation level repeatable read; set local lock_timeout = '500ms'; select pg_is_in_recovery()",
-        LIMIT,
+        TIMEOUT,
     )
     .await;
     if outcome != AttemptOutcome::Ok || rows.into_iter().flatten().next().as_deref() != Some("f") {
@@ -110,19 +110,19 @@ async fn once(
             ),
         };
         // If a statement fails, the transaction was not committed.
-        match session.rows(&sql, LIMIT).await {
+        match session.rows(&sql, TIMEOUT).await {
             Ok(rows) => {
                 done.push(written(*step, Some(rows.into_iter().flatten().next().unwrap_or_default())));
             }
             Err(_) => {
-                let _rolled_back = session.rows("rollback", LIMIT).await;
+                let _rolled_back = session.rows("rollback", TIMEOUT).await;
                 let steps: Vec<Value> = steps.iter().map(|step| written(*step, None)).collect();
                 record(history_writer, "fail", process, &steps);
                 return Some(AttemptOutcome::Failed);
             }
         }
     }
-    let (outcome, _) = attempt(session, "commit", LIMIT).await;
+    let (outcome, _) = attempt(session, "commit", TIMEOUT).await;
     let (word, steps) = match outcome {
         AttemptOutcome::Ok => ("ok", done),
         AttemptOutcome::Failed => ("fail", steps.iter().map(|step| written(*step, None)).collect()),

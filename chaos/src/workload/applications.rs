@@ -18,11 +18,11 @@ use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 
 /// Time limit of one statement. It is longer than any pause of a proxy.
-const STATEMENT: Duration = Duration::from_secs(50);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long the applications may take until they have written something.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two pieces of work.
-const PACE: Duration = Duration::from_millis(10);
+const WORK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What one application does again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Applications {
         for server in servers {
             for kind in std::iter::repeat_n(ApplicationKind::ALL, each).flatten() {
                 let (log, stop) = (Arc::clone(&applications.log), applications.stop.subscribe());
-                applications.running.spawn(live(*server, kind, log, stop));
+                applications.running.spawn(run_application(*server, kind, log, stop));
             }
         }
         applications.work().await?;
@@ -138,7 +138,7 @@ fn lock<T>(value: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn live(
+async fn run_application(
     server: SocketAddr,
     kind: ApplicationKind,
     log: Arc<ApplicationLog>,
@@ -156,7 +156,7 @@ async fn live(
                 session = None;
             }
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(WORK_INTERVAL).await;
     }
 }
 
@@ -169,13 +169,13 @@ async fn work(
 ) -> anyhow::Result<Vec<i64>> {
     let (open, mut prepared) = match session.take() {
         Some(open) => open,
-        None => (log.timed(SqlSession::open(server, STATEMENT)).await?, None),
+        None => (log.timed(SqlSession::open(server, STATEMENT_TIMEOUT)).await?, None),
     };
     let id = log.next.fetch_add(2, Ordering::SeqCst);
     let insert = |id: i64| format!("insert into orders values ({id})");
     let rows = match kind {
         ApplicationKind::Insert | ApplicationKind::Reconnect => {
-            log.timed(open.rows(&insert(id), STATEMENT)).await?;
+            log.timed(open.rows(&insert(id), STATEMENT_TIMEOUT)).await?;
             vec![id]
         }
         ApplicationKind::Parameter if log.prepares => {
@@ -186,23 +186,23 @@ async fn work(
                 };
                 open.client.execute(&statement, &[&id]).await.map(|_| statement)
             };
-            prepared = Some(log.timed(tokio::time::timeout(STATEMENT, inserted)).await??);
+            prepared = Some(log.timed(tokio::time::timeout(STATEMENT_TIMEOUT, inserted)).await??);
             vec![id]
         }
         ApplicationKind::Parameter => {
             let parameters = [(&id as &(dyn tokio_postgres::types::ToSql + Sync), Type::INT8)];
             let inserted = open.client.query_typed("insert into orders values ($1)", &parameters);
-            log.timed(tokio::time::timeout(STATEMENT, inserted)).await??;
+            log.timed(tokio::time::timeout(STATEMENT_TIMEOUT, inserted)).await??;
             vec![id]
         }
         ApplicationKind::Transaction | ApplicationKind::LongTransaction => {
-            log.timed(open.rows("begin", STATEMENT)).await?;
-            log.timed(open.rows(&insert(id), STATEMENT)).await?;
+            log.timed(open.rows("begin", STATEMENT_TIMEOUT)).await?;
+            log.timed(open.rows(&insert(id), STATEMENT_TIMEOUT)).await?;
             if kind == ApplicationKind::LongTransaction {
-                log.timed(open.rows("select pg_sleep(0.1)", STATEMENT)).await?;
+                log.timed(open.rows("select pg_sleep(0.1)", STATEMENT_TIMEOUT)).await?;
             }
-            log.timed(open.rows(&insert(id + 1), STATEMENT)).await?;
-            log.timed(open.rows("commit", STATEMENT)).await?;
+            log.timed(open.rows(&insert(id + 1), STATEMENT_TIMEOUT)).await?;
+            log.timed(open.rows("commit", STATEMENT_TIMEOUT)).await?;
             vec![id, id + 1]
         }
     };

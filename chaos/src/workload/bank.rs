@@ -14,7 +14,7 @@ pub const ACCOUNTS: u64 = 8;
 /// Initial balance of each account.
 pub const EACH: u64 = 100;
 /// Timeout of one transaction.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the table and its rows.
 #[must_use]
@@ -42,7 +42,7 @@ pub async fn transfer(
              update accounts set balance = balance + {amount} where id = {to}; commit"
         );
         if let Some(session) = line.session().await {
-            let (outcome, _) = attempt(session, &sql, LIMIT).await;
+            let (outcome, _) = attempt(session, &sql, TIMEOUT).await;
             if let Some(count) = history_writer.open().transfers.get_mut(outcome as usize) {
                 *count += 1;
             }
@@ -69,7 +69,7 @@ pub async fn count(
     while !*stop.borrow() {
         let sql = "select sum(balance), min(balance) from accounts";
         let rows = match line.session().await {
-            Some(session) => session.rows(sql, LIMIT).await.ok(),
+            Some(session) => session.rows(sql, TIMEOUT).await.ok(),
             None => None,
         };
         let row = rows.and_then(|rows| rows.into_iter().next()).unwrap_or_default();

@@ -16,7 +16,7 @@ use crate::workload::insert::Inserter;
 use crate::workload::{append, bank, insert, reader, register};
 
 /// How often a client tries each node.
-pub const PROBE: Duration = Duration::from_millis(50);
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// First number of the clients that always use the same node.
 const PINNED: u16 = 100;
 
@@ -67,7 +67,7 @@ impl RunningClients {
             );
         }
         for (index, server) in (0u16..).zip(nodes) {
-            running_clients.insert(PINNED + index, vec![*server], PROBE, &next);
+            running_clients.insert(PINNED + index, vec![*server], PROBE_INTERVAL, &next);
         }
         running_clients
     }
@@ -86,7 +86,7 @@ impl RunningClients {
             running_clients.clients.spawn(reader::read(
                 node,
                 *server,
-                PROBE * 2,
+                PROBE_INTERVAL * 2,
                 history_writer.clone(),
                 watch,
             ));
@@ -94,7 +94,7 @@ impl RunningClients {
             running_clients.clients.spawn(bank::count(
                 node,
                 *server,
-                PROBE * 5,
+                PROBE_INTERVAL * 5,
                 history_writer.clone(),
                 watch,
             ));

@@ -204,7 +204,7 @@ pub struct ClientConnection {
 }
 
 /// Timeout of a connection attempt. A frozen server accepts connections but does not answer.
-const CONNECT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ClientConnection {
     /// A connection to one of these servers at a time.
@@ -222,7 +222,7 @@ impl ClientConnection {
     /// The open connection, or a new one. `None` if the server refuses.
     pub async fn session(&mut self) -> Option<&SqlSession> {
         if self.open.is_none() {
-            self.open = SqlSession::open(self.server()?, CONNECT).await.ok();
+            self.open = SqlSession::open(self.server()?, CONNECT_TIMEOUT).await.ok();
             self.sessions += u32::from(self.open.is_some());
         }
         self.open.as_ref()

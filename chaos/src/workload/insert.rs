@@ -15,7 +15,7 @@ use crate::workload::history::{
 /// Creates the table.
 pub const TABLE: &str = "create table if not exists writes (id bigint primary key, client int)";
 /// Timeout of one insert. After it the result is unknown.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One client.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Inserter {
              ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int, pg_current_wal_insert_lsn()"
         );
         let from = self.history_writer.now();
-        let (outcome, rows) = attempt(session, &sql, LIMIT).await;
+        let (outcome, rows) = attempt(session, &sql, TIMEOUT).await;
         let when = Span { from, to: self.history_writer.now() };
         let row = rows.into_iter().next().unwrap_or_default();
         let cell = |n: usize| row.get(n).map(String::as_str).unwrap_or_default();

@@ -28,9 +28,9 @@ pub mod register;
 pub mod verified;
 
 /// Timeout of a connection attempt. A frozen server accepts connections but does not answer.
-const CONNECT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of one insert. After it the result is unknown.
-const INSERT: Duration = Duration::from_secs(2);
+const INSERT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after every server has refused, to leave CPU time for the recovery.
 const RETRY_PAUSE: Duration = Duration::from_millis(3);
 /// Number of acknowledged writes that show that writes work. It is low enough for slow machines.
@@ -101,8 +101,9 @@ impl Workload {
     pub async fn start(servers: &[SocketAddr], pause: Duration) -> anyhow::Result<Self> {
         let table = until(Duration::from_secs(60), "a server that takes a table", async || {
             for server in servers {
-                let Ok(session) = SqlSession::open(*server, CONNECT).await else { continue };
-                let made = session.rows("create table if not exists writes (id bigint primary key)", INSERT);
+                let Ok(session) = SqlSession::open(*server, CONNECT_TIMEOUT).await else { continue };
+                let made =
+                    session.rows("create table if not exists writes (id bigint primary key)", INSERT_TIMEOUT);
                 if made.await.is_ok() {
                     return Ok(Some(()));
                 }
@@ -289,7 +290,7 @@ async fn write(
     let Some((open, insert)) = session.as_ref() else { return false };
     let id = shared.next.fetch_add(1, Ordering::Relaxed);
     let sent = Moment::now();
-    let answer = tokio::time::timeout(INSERT, open.client.execute(insert, &[&id])).await;
+    let answer = tokio::time::timeout(INSERT_TIMEOUT, open.client.execute(insert, &[&id])).await;
     let answered = Moment::now();
     let outcome = match &answer {
         Ok(Ok(_)) if open.take_warning() => InsertOutcome::Unknown,
@@ -305,9 +306,9 @@ async fn write(
 }
 
 async fn connect(server: SocketAddr) -> Option<(SqlSession, Statement)> {
-    let session = SqlSession::open(server, CONNECT).await.ok()?;
+    let session = SqlSession::open(server, CONNECT_TIMEOUT).await.ok()?;
     let insert = session.client.prepare("insert into writes values ($1)");
-    let insert = tokio::time::timeout(CONNECT, insert).await.ok()?.ok()?;
+    let insert = tokio::time::timeout(CONNECT_TIMEOUT, insert).await.ok()?.ok()?;
     Some((session, insert))
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::workload::history::{ClientConnection, HistoryWriter, RowsRead, lsn};
 
 /// Timeout of one query.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads until `stop` is true.
 pub async fn read(
@@ -25,7 +25,7 @@ pub async fn read(
                (select string_agg(id::text, ',') from (select id from writes order by id desc limit 20) newest)";
     while !*stop.borrow() {
         let rows = match line.session().await {
-            Some(session) => session.rows(sql, LIMIT).await.ok(),
+            Some(session) => session.rows(sql, TIMEOUT).await.ok(),
             None => None,
         };
         match rows.and_then(|rows| rows.into_iter().next()) {

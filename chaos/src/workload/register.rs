@@ -16,7 +16,7 @@ use crate::workload::history::{
 /// Number of rows.
 pub const ROWS: u8 = 4;
 /// Timeout of one statement.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the table and its rows.
 #[must_use]
@@ -56,14 +56,14 @@ async fn once(
 ) -> bool {
     let pinned = line.server().and_then(|server| node_at(server.ip()));
     let Some(session) = line.session().await else { return false };
-    let read = session.rows(&format!("select v from registers where id = {row}"), LIMIT).await;
+    let read = session.rows(&format!("select v from registers where id = {row}"), TIMEOUT).await;
     let old = read.ok().and_then(|rows| rows.into_iter().flatten().next()?.parse::<i64>().ok());
     let Some(old) = old else { return false };
     let new = next.fetch_add(1, Ordering::Relaxed);
     let sql =
         format!("update registers set v = {new} where id = {row} and v = {old} returning inet_server_addr()");
     let from = history_writer.now();
-    let (outcome, rows) = attempt(session, &sql, LIMIT).await;
+    let (outcome, rows) = attempt(session, &sql, TIMEOUT).await;
     let when = Span { from, to: history_writer.now() };
     // No row was updated, because its value had changed meanwhile.
     let outcome =

@@ -13,7 +13,7 @@ use crate::workload::{InsertOutcome, InsertRecord, Workload};
 /// Time limit of a recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
-const PACE: Duration = Duration::from_millis(10);
+const INSERT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether commits wait for a standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub async fn under_writes(cluster: &Cluster, commits: CommitSafety) -> anyhow::R
         Ok(((leader.cell(sql).await? != "0") == (commits == CommitSafety::Wait)).then_some(()))
     });
     cluster.explain(wanted.await)?;
-    let workload = Workload::start(&cluster.servers(), PACE).await?;
+    let workload = Workload::start(&cluster.servers(), INSERT_INTERVAL).await?;
     workload.wait_acks_after(Moment::now(), TIMEOUT).await?;
     Ok(workload)
 }

@@ -106,7 +106,7 @@ async fn only_two_people_together_switch_protection_off() {
     let mut cluster = CLUSTER.lend().await.unwrap();
     // The test ends with protection on, and only two people can switch it off. So no other test can
     // use this cluster.
-    cluster.spend();
+    cluster.discard_after_test();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     wait_protected(&cluster, node).await;

@@ -55,7 +55,7 @@ async fn a_patch_reaches_every_node_and_local_values_win() {
 #[tokio::test]
 async fn parameters_that_need_a_restart_wait_for_it() {
     let mut cluster = CLUSTER.lend().await.unwrap();
-    cluster.spend();
+    cluster.discard_after_test();
     let (leader, replicas) = cluster.roles().await.unwrap();
     assert_eq!(leader.cell("show max_connections").await.unwrap(), "50");
     cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": "60"}}})).await.unwrap();
@@ -189,7 +189,7 @@ async fn a_file_that_has_changed_between_two_daemons_is_applied() {
 #[tokio::test]
 async fn another_port_waits_for_a_restart() {
     let mut cluster = CLUSTER.lend().await.unwrap();
-    cluster.spend();
+    cluster.discard_after_test();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, at) = (replicas[0], replicas[0].postgres);
     let place = |port: u16| format!("{}:{port}", at.ip());

@@ -77,7 +77,7 @@ async fn a_lease_thread_that_starves() {
     let (mut cluster, workload) = start().await;
     // Without root the priority of the thread cannot be raised again, so no other test may use this
     // cluster.
-    cluster.spend();
+    cluster.discard_after_test();
     let (leader, _) = cluster.roles().await.unwrap();
     let crowded = CpuContention::thread(leader.thread("lease").unwrap(), 3).unwrap();
     wait_three_leases().await;

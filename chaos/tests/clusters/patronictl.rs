@@ -406,7 +406,7 @@ async fn three_wait(cluster: &Cluster, change: &str) -> anyhow::Result<()> {
 #[tokio::test]
 async fn pending_restarts_are_shown_and_done() {
     let mut cluster = CLUSTER.lend().await.unwrap();
-    cluster.spend();
+    cluster.discard_after_test();
     let change = ["edit-config", "--force", "-p", "max_connections=60"];
     ctl(&cluster, "patronictl", &change).await.unwrap();
     three_wait(&cluster, "max_connections: 50->60").await.unwrap();

@@ -10,7 +10,7 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 /// Time between two questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limits for short statements. A commit may wait for a synchronous standby.
-pub(super) const PATIENT: SessionTimeouts =
+pub(super) const LONG_TIMEOUTS: SessionTimeouts =
     SessionTimeouts { deadline: Duration::from_secs(60), statement_timeout: Duration::from_secs(60) };
 
 /// Runs a statement, and returns the first value of its answer.
@@ -65,7 +65,7 @@ pub(super) async fn wait_for(
 /// # Errors
 /// If that takes longer than `limit`.
 pub(super) async fn switch_and_wait(server: &ConnectTarget, limit: Duration) -> anyhow::Result<()> {
-    let session = PostgresSession::open(server, PATIENT).await?;
+    let session = PostgresSession::open(server, LONG_TIMEOUTS).await?;
     // Postgres does not end an empty segment.
     let segment =
         query_value(&session, "SELECT pg_walfile_name(pg_create_restore_point('matriarch check'))").await?;

@@ -215,7 +215,7 @@ impl LeaderWork<'_> {
         self.retries.state(VERIFY, state.borrow().damage(), AFTER_DAMAGE);
         self.retries.state(DRILL, failed.filter(|problems| !problems.is_empty()).or(late), way_out);
 
-        let session = PostgresSession::open(&context.settings.local(), archiver::PATIENT).await?;
+        let session = PostgresSession::open(&context.settings.local(), archiver::LONG_TIMEOUTS).await?;
         let known = Repositories::read(&context.dcs).await;
         let backups = tool.catalog(&known, session.system_id()).await?;
         let newest = repository::newest(&backups);

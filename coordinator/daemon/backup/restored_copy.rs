@@ -12,7 +12,7 @@ use config::BackupConfig;
 use dcs::Lsn;
 use tokio::sync::{oneshot, watch};
 
-use super::archiver::{PATIENT, query_value};
+use super::archiver::{LONG_TIMEOUTS, query_value};
 use super::repository::Repositories;
 use super::scratch::{self, ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
@@ -270,7 +270,7 @@ impl ServedCopy {
 /// Commits an empty transaction, because a recovery must see a commit after its target to stop there.
 /// Returns a position before that commit.
 async fn commit_empty_transaction(settings: &Settings) -> anyhow::Result<Lsn> {
-    let session = PostgresSession::open(&settings.local(), PATIENT).await?;
+    let session = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?;
     session.simple("SET synchronous_commit = local").await?;
     let end = query_value(&session, "SELECT pg_current_wal_insert_lsn(), txid_current()").await?;
     end.parse().ok().context("the answer of Postgres is no LSN")

@@ -12,7 +12,7 @@ use config::BackupConfig;
 use dcs::{SystemId, Timeline};
 use rustix::process::Signal;
 
-use super::archiver::{PATIENT, query_value};
+use super::archiver::{LONG_TIMEOUTS, query_value};
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 use crate::data_dir::free_space;
@@ -234,7 +234,9 @@ pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u6
     let sql = "SELECT sum(pg_database_size(oid))::int8 FROM pg_database";
     let present = async {
         anyhow::Ok(
-            query_value(&PostgresSession::open(&settings.local(), PATIENT).await?, sql).await?.parse()?,
+            query_value(&PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?, sql)
+                .await?
+                .parse()?,
         )
     };
     let present = present.await.unwrap_or_else(|error| {

@@ -76,7 +76,7 @@ struct MemoryFile {
 }
 
 /// Pause between two tries to read the file.
-const READ_AGAIN: Duration = Duration::from_secs(5);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The file and its last saved content.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl SavedMemory {
             }
             return true;
         }
-        if self.reading.is_empty() && Moment::now().since(self.read_at) >= READ_AGAIN {
+        if self.reading.is_empty() && Moment::now().since(self.read_at) >= READ_RETRY_DELAY {
             self.read_at = Moment::now();
             let (file, scope) = (self.file.clone(), self.scope.clone());
             self.reading.spawn_blocking(move || read_file(&file, &scope));

@@ -18,7 +18,7 @@ use crate::postgres::slots::{advance, create_logical};
 use crate::settings::Settings;
 
 /// Delay before Postgres is told again to synchronise slots.
-const REMIND_AGAIN: Duration = Duration::from_secs(3);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(3);
 /// How often Postgres is told for the same missing slot. After that, the slot waits for its
 /// consumer on the leader.
 const REMINDERS: u8 = 4;
@@ -77,7 +77,7 @@ impl Node {
         }
         let now = Moment::now();
         if self.postgres.slot_reminders.times >= REMINDERS
-            || now.since(self.postgres.slot_reminders.last) < REMIND_AGAIN
+            || now.since(self.postgres.slot_reminders.last) < REMINDER_INTERVAL
         {
             return;
         }

@@ -20,7 +20,7 @@ use crate::os::operator_command;
 /// Pause after a failure while clients may wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The same while another member leads.
-const TEST_AGAIN: Duration = Duration::from_secs(30);
+const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How often each member looks for a pause. One of a primary that takes writes has no reason, and may
 /// last no longer than this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -125,7 +125,7 @@ impl PgBouncerLink {
                 }
             }
             let again = match done {
-                Err(_) if now.server == LocalServerRole::Other && now.loss.is_none() => TEST_AGAIN,
+                Err(_) if now.server == LocalServerRole::Other && now.loss.is_none() => REPLICA_RETRY_DELAY,
                 Err(_) => RETRY_DELAY,
                 Ok(()) => self.next_check(&now),
             };

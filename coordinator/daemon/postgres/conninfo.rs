@@ -69,7 +69,7 @@ const KEYWORDS: [(&str, u32); 24] = [
 /// Timeouts for a replica if its upstream does not answer: seconds, and the last in milliseconds.
 /// Without them, Linux may wait a minute before it retransmits, and two hours before it checks an
 /// idle connection.
-const IMPATIENT: [(&str, &str); 4] = [
+const SHORT_TIMEOUTS: [(&str, &str); 4] = [
     ("keepalives_idle", "5"),
     ("keepalives_interval", "1"),
     ("keepalives_count", "5"),
@@ -78,7 +78,7 @@ const IMPATIENT: [(&str, &str); 4] = [
 
 /// Timeouts for clones and rewinds. They are longer, because these start again from the beginning
 /// after a failure.
-const PATIENT: [(&str, &str); 4] = [
+const LONG_TIMEOUTS: [(&str, &str); 4] = [
     ("keepalives_idle", "30"),
     ("keepalives_interval", "10"),
     ("keepalives_count", "3"),
@@ -103,7 +103,7 @@ impl Conninfo {
 
     /// Uses the longer timeouts of clones and rewinds: a network outage may last up to a minute.
     pub fn with_long_timeouts(self) -> Self {
-        self.with_timeouts(PATIENT)
+        self.with_timeouts(LONG_TIMEOUTS)
     }
 
     /// Adds timeouts, unless the login sets them.
@@ -122,7 +122,8 @@ impl Conninfo {
         passfile: Option<&Path>,
         krbsrvname: Option<&str>,
     ) -> Self {
-        let mut info = Self::to(target, passfile).with("application_name", name).with_timeouts(IMPATIENT);
+        let mut info =
+            Self::to(target, passfile).with("application_name", name).with_timeouts(SHORT_TIMEOUTS);
         for (keyword, value) in [
             ("sslmode", "prefer"),
             ("gssencmode", "prefer"),

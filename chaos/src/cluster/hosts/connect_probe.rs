@@ -12,7 +12,7 @@ use crate::cluster::hosts::Host;
 use crate::cluster::net::POSTGRES;
 
 /// Timeout. Answers on one machine are faster, and faults last much longer.
-const LIMIT: Duration = Duration::from_millis(1000);
+const TIMEOUT: Duration = Duration::from_millis(1000);
 /// The SSL request of Postgres. Every running server answers it with one byte.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
@@ -31,7 +31,7 @@ pub struct ConnectProbe<'a> {
 
 /// Returns true if the server answers or closes the connection. Over a cut connection nothing
 /// arrives.
-pub async fn knock(at: SocketAddr) -> bool {
+pub async fn try_connect(at: SocketAddr) -> bool {
     let tried = async {
         let Ok(mut door) = TcpStream::connect(at).await else { return false };
         let question: &[u8] =
@@ -40,5 +40,5 @@ pub async fn knock(at: SocketAddr) -> bool {
         let _an_end_is_an_answer = door.read(&mut [0; 1]).await;
         true
     };
-    tokio::time::timeout(LIMIT, tried).await.unwrap_or(false)
+    tokio::time::timeout(TIMEOUT, tried).await.unwrap_or(false)
 }

@@ -22,7 +22,7 @@ const NAME: &str = "netns";
 /// The directory where `ip` keeps namespaces.
 const NAMED: &str = "/run/netns";
 /// Timeout of one command.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The namespaces of one cluster.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Namespaces {
         ip(&["addr", "add", &clients, "dev", &bridge]).await?;
         ip(&["link", "set", &bridge, "up"]).await?;
         for host in &hosts {
-            let (space, outer) = (space(third, *host), format!("{bridge}v{}", host.number()));
+            let (space, outer) = (namespace(third, *host), format!("{bridge}v{}", host.number()));
             ip(&["netns", "add", &space]).await?;
             ip(&["link", "add", &outer, "type", "veth", "peer", "name", "eth0", "netns", &space]).await?;
             ip(&["link", "set", &outer, "master", &bridge, "up"]).await?;
@@ -94,7 +94,7 @@ impl Namespaces {
     /// The name of a host's namespace.
     #[must_use]
     pub fn name(&self, host: Host) -> String {
-        space(self.third, host)
+        namespace(self.third, host)
     }
 
     /// Replaces the filters of every host.
@@ -129,7 +129,7 @@ pub fn remove(third: u8) {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with(&prefix) {
             any = true;
-            now(&["netns", "del", &name]);
+            run_blocking(&["netns", "del", &name]);
         }
     }
     // A namespace exists until its last process has ended. Remove its network interface now.
@@ -137,11 +137,11 @@ pub fn remove(third: u8) {
     for entry in std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.strip_prefix(&outer).is_some_and(|number| number.parse::<u8>().is_ok()) {
-            now(&["link", "del", &name]);
+            run_blocking(&["link", "del", &name]);
         }
     }
     if any {
-        now(&["link", "del", &bridge(third)]);
+        run_blocking(&["link", "del", &bridge(third)]);
     }
 }
 
@@ -176,18 +176,18 @@ fn bridge(third: u8) -> String {
     format!("mc{third}")
 }
 
-fn space(third: u8, host: Host) -> String {
+fn namespace(third: u8, host: Host) -> String {
     format!("mc{third}-{host}")
 }
 
 async fn ip(args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(packages::find("ip").context("ip is missing: install iproute2")?);
     command.args(args);
-    process::run(command, LIMIT).await.with_context(|| format!("ip {}", args.join(" ")))
+    process::run(command, TIMEOUT).await.with_context(|| format!("ip {}", args.join(" ")))
 }
 
 /// Runs `ip` without the async runtime, for clean-up.
-fn now(args: &[&str]) {
+fn run_blocking(args: &[&str]) {
     if let Some(program) = packages::find("ip") {
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
