@@ -23,7 +23,7 @@ use crate::{step_down, timeline};
 
 /// How soon the deletion of an `initialize` key that may belong to this node is repeated, because
 /// the first try may have failed.
-const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(30);
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// There is no leader and no local data: creates the cluster, restores a backup, or waits.
 pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView) -> Decision {
@@ -37,7 +37,7 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
         Initialize::Done(_) if seen.me.restores => create_replica_from_backup(seen, memory, view),
         Initialize::Done(_) | Initialize::Invalid => Decision::wait(seen, memory, Reason::NoLeaderAndNoData),
         // This node may have created the key before a restart. Then only this node can delete it.
-        Initialize::Running => match memory.bootstrap.claim_deleted_at.map(|at| at + RESTORE_RETRY_DELAY) {
+        Initialize::Running => match memory.bootstrap.claim_deleted_at.map(|at| at + DELETE_RETRY_DELAY) {
             Some(again) if seen.now < again => {
                 Decision::wait(seen, memory, Reason::WaitForBootstrap).wake_by(again)
             }
