@@ -57,3 +57,45 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     relay.kill().unwrap();
     relay.wait().unwrap();
 }
+
+/// Soon after a switchover, the control file of a standby still has the old timeline. Only this standby has
+/// the last commits, and its daemon restarts while there is no primary. It must not vote for the other one.
+#[tokio::test]
+async fn a_restarted_daemon_knows_the_timeline_of_its_standby() {
+    let settings =
+        json!({"synchronous_mode": "quorum", "postgresql": {"parameters": {"bgwriter_lru_maxpages": "0"}}});
+    let cluster = Cluster::healthy(Spec::new(HaProgram::Matriarch, 3).dcs(&settings)).await.unwrap();
+    let (behind, replicas) = cluster.roles().await.unwrap();
+    let (leader, ahead) = (replicas[0], replicas[1]);
+    behind.sql("create table kept (id int)").await.unwrap();
+    cluster.switch_over(behind, &json!({"leader": behind.name, "candidate": leader.name})).await.unwrap();
+    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    let both = until(TIMEOUT, "both standbys in the record", async || {
+        let record =
+            cluster.store.get(&cluster.key("sync")).await?.map(|record| record.value).unwrap_or_default();
+        Ok((record.contains(&behind.name) && record.contains(&ahead.name) && record.contains("\"quorum\":1"))
+            .then_some(()))
+    });
+    cluster.explain(both.await).unwrap();
+    let timeline = leader.timeline().await.unwrap();
+    // The daemon of the other standby knows the new timeline.
+    let is_known =
+        async || Ok((behind.get("/patroni?fresh").await?.json()["timeline"] == timeline).then_some(()));
+    until(TIMEOUT, "the new timeline", is_known).await.unwrap();
+
+    let sender = format!("select pid from pg_stat_replication where application_name = '{}'", behind.name);
+    chaos::cluster::process::signal(leader.cell(&sender).await.unwrap().parse().unwrap(), Signal::STOP);
+    leader.sql("insert into kept values (1)").await.unwrap();
+    ahead.kill_coordinator();
+    leader.kill();
+    cluster.wait_answer(ahead, "select count(*) from pg_stat_wal_receiver", "0", TIMEOUT).await.unwrap();
+    ahead.start().unwrap();
+    let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
+    assert_eq!(
+        next.cell("select count(*) from kept").await.unwrap(),
+        "1",
+        "{} leads\n{}",
+        next.name,
+        cluster.report()
+    );
+}

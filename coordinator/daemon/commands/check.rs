@@ -27,7 +27,10 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let mut usable = !problems.any_error();
     // Check this machine too, even if the configuration has other errors.
     if let Some(node) = node {
-        println!("{}\n{}", failover_time(&node), fencing_time(&node));
+        match without_failover(&node) {
+            Some(why) => println!("{why}"),
+            None => println!("{}\n{}", failover_time(&node), fencing_time(&node)),
+        }
         for (key, address) in settings::ports_in_use(&node) {
             println!("{key}: {address} is in use now: that is well if this node is running");
         }
@@ -42,6 +45,20 @@ pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     Ok(i32::from(!usable))
 }
 
+/// Says why no member takes over if the leader's host dies: the embedded store then has no majority.
+fn without_failover(node: &NodeConfig) -> Option<&'static str> {
+    let Some(StoreConfig::Raft(raft)) = &node.store else { return None };
+    let own = raft.self_addr.as_ref()?;
+    match raft.partner_addrs.iter().filter(|partner| *partner != own).count() {
+        0 => Some("the store has one member, so there is no failover if its host dies"),
+        1 => Some(
+            "the store has two members, so there is no failover if a host dies: add a witness on a third host \
+             (the page Which store)",
+        ),
+        _ => None,
+    }
+}
+
 /// Says how long a new cluster with this configuration takes no writes if the leader's host dies.
 fn failover_time(node: &NodeConfig) -> String {
     let document = node.first_document();
@@ -50,6 +67,7 @@ fn failover_time(node: &NodeConfig) -> String {
     let why = match cluster.synchronous.mode {
         SynchronousMode::Off => "synchronous_mode is off",
         _ if silence.is_zero() => "failure_timeout is 0",
+        _ if silence >= cluster.ttl => "failure_timeout is not less than ttl",
         _ => {
             let seconds = silence.as_secs_f64() + 1.0;
             return format!(
@@ -71,6 +89,9 @@ fn fencing_time(node: &NodeConfig) -> String {
             format!("{ttl} s (ttl), because matriarch.remote_fencing is off")
         }
         0.0 => format!("{ttl} s (ttl), because failure_timeout is 0"),
+        seconds if seconds >= cluster.ttl.as_secs_f64() => {
+            format!("{ttl} s (ttl), because failure_timeout is not less than ttl")
+        }
         seconds => format!(
             "{} s, if it reaches the UDP port of restapi.connect_address; otherwise after about {ttl} s",
             seconds + 0.5
@@ -200,7 +221,23 @@ mod tests {
             told("{}")
         );
         assert!(told("{synchronous_mode: quorum}").contains("after about 2 s; with two members"));
+        assert!(told("{synchronous_mode: on, failure_timeout: 60}").contains("after about 10 s (ttl)"));
         assert!(told("{synchronous_mode: on, failure_timeout: 0}").ends_with("because failure_timeout is 0"));
+    }
+
+    #[test]
+    fn a_store_of_two_members_has_no_failover() {
+        let why = |partners: &str| {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("n1.yml");
+            let raft = format!(
+                "raft: {{self_addr: 'a:2222', password: a-long-password-for-the-store, partner_addrs: [{partners}]}}"
+            );
+            std::fs::write(&file, GOOD.replace("etcd3:\n  host: 127.88.0.1:2379", &raft)).unwrap();
+            without_failover(&config::examine(Some(&file), std::iter::empty()).1.unwrap())
+        };
+        assert!(why("'b:2222'").is_some_and(|why| why.contains("witness")));
+        assert_eq!(why("'b:2222', 'c:2222'"), None);
     }
 
     #[test]

@@ -55,6 +55,15 @@ fn member(text: &str) -> Result<NewMember, String> {
 
 /// Writes the configuration of this node. Without a file it is printed, without passwords.
 pub fn write(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i32> {
+    for (index, member) in options.members.iter().enumerate() {
+        let is_twice = |other: &NewMember| other.name == member.name || other.host == member.host;
+        anyhow::ensure!(
+            !options.members.iter().take(index).any(is_twice),
+            "--members has the name or the address of {}={} twice: each member needs its own",
+            member.name,
+            member.host
+        );
+    }
     let own = own_member(options)?;
     let others: Vec<&NewMember> = options.members.iter().filter(|member| **member != own).collect();
     let file = file.map(std::path::absolute).transpose()?;
@@ -93,6 +102,11 @@ pub fn write(file: Option<&Path>, options: &NewClusterArgs) -> anyhow::Result<i3
             "on {}: copy {} there first, then run the same command",
             names.join(" and "),
             dir.join(PASSWORDS).display()
+        );
+    }
+    if others.len() == 1 {
+        eprintln!(
+            "with two members there is no failover if a host dies: add a witness (the page Which store)"
         );
     }
     eprintln!("next: matriarch doctor {}", file.display());

@@ -2,11 +2,13 @@
 
 pub(crate) mod data_dir;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
+use tokio::task::JoinSet;
 
 use crate::instance::data_dir::DataDirReader;
 use crate::lease::error_chain;
@@ -16,7 +18,7 @@ use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
 use crate::postgres::progress::ReplayRate;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::status_query::ServerStatus;
-use crate::postgres::{controldata, process, start_stop, status_query};
+use crate::postgres::{controldata, process, replication, start_stop, status_query};
 use crate::settings::Settings;
 
 /// How often the server is checked without an event. REST requests trigger a new check if the last
@@ -107,6 +109,11 @@ struct WalProgress {
     rate: ReplayRate,
     /// The highest timeline of this server so far.
     timeline: Timeline,
+    /// The position for which the timeline was looked up in the WAL files.
+    timeline_found_at: Option<Lsn>,
+    timeline_search: JoinSet<(Lsn, io::Result<Option<Timeline>>)>,
+    /// The WAL files could not be read, so the standby may be on a later timeline than it reports.
+    is_timeline_unknown: bool,
     /// The last two statuses had the same position.
     unchanged: bool,
 }
@@ -211,7 +218,7 @@ impl Instance {
         self.postmaster = Some(postmaster);
         self.process = Some(ProcessState::Postmaster);
         (self.session, self.status, self.control) = (None, None, None);
-        self.wal.timeline = Timeline::default();
+        (self.wal.timeline, self.wal.timeline_found_at) = (Timeline::default(), None);
         (self.health.silent_since, self.health.misses) = (None, 0);
         self.known = None;
         self.wal.drained = false;
@@ -344,7 +351,8 @@ impl Instance {
 
     /// Returns true if a standby may have more WAL than it reports.
     pub fn may_have_more_wal(&self) -> bool {
-        !self.wal.drained && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
+        (!self.wal.drained || self.wal.is_timeline_unknown)
+            && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
     }
 
     /// When the standby last replayed more WAL.
@@ -448,10 +456,36 @@ impl Instance {
         // A standby without a stream reports the timeline of its last restart point, which may be
         // too old for an election. Keep the highest known timeline.
         server_status.timeline = server_status.timeline.max(self.wal.timeline);
+        self.wal.is_timeline_unknown = false;
+        if server_status.in_recovery && !streams {
+            self.find_timeline(settings, &mut server_status).await;
+        }
         self.wal.timeline = server_status.timeline;
         self.status = Some((at, server_status));
         (self.health.silent_since, self.health.misses) = (None, 0);
         (self.ending.crashed, self.ending.down) = (None, None);
+    }
+
+    /// Corrects the timeline of a standby by its WAL files. With an old timeline, it would vote for a
+    /// member that lacks its commits.
+    async fn find_timeline(&mut self, settings: &Settings, status: &mut ServerStatus) {
+        let (wal, position, known) = (settings.paths.wal(), status.position(), status.timeline);
+        if self.wal.timeline_found_at == Some(position) {
+            return;
+        }
+        // A disk that hangs must not get one more thread in each cycle.
+        if self.wal.timeline_search.is_empty() {
+            self.wal
+                .timeline_search
+                .spawn_blocking(move || (position, replication::later_timeline(&wal, position, known)));
+        }
+        match tokio::time::timeout(QUERY_TIMEOUT, self.wal.timeline_search.join_next()).await {
+            Ok(Some(Ok((at, Ok(later))))) if at == position => {
+                status.timeline = status.timeline.max(later.unwrap_or_default());
+                self.wal.timeline_found_at = Some(position);
+            }
+            _ => self.wal.is_timeline_unknown = true,
+        }
     }
 
     /// The last time at which the server accepted a new connection, at most `now`.

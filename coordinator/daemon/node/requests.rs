@@ -225,6 +225,15 @@ impl Node {
                 tracing::info!("etcd's settings have changed: every new connection follows them");
             }
         }
+        let (old, new) = (&before.postgresql.roles, &node.postgresql.roles);
+        for (old, new) in [(&old.superuser, &new.superuser), (&old.replication, &new.replication)] {
+            if old.username == new.username && old.password != new.password {
+                tracing::warn!(
+                    "this node now logs in as {} with a new password. If that role does not have it yet, set it on the primary: \\password {0}",
+                    new.username
+                );
+            }
+        }
         if let Err(error) = self.store.connection.reload(&node) {
             tracing::error!("the embedded store keeps its old password and certificates: {error}");
         }

@@ -11,7 +11,7 @@ use dcs::{Lsn, SystemId, Timeline};
 use crate::postgres::conf::{Conf, ConfError};
 use crate::postgres::query::{PostgresSession, QueryError};
 use crate::postgres::start_stop::RunError;
-use crate::postgres::{Paths, Postmaster, conf, start_stop};
+use crate::postgres::{Paths, Postmaster, conf, start_stop, waldump};
 
 /// One line of a history file: a timeline that ended, and its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +83,36 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Ti
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Returns the timeline of a standby whose WAL ends at `position`, if it is later than `known`. That is the
+/// newest timeline that began before this position, and has its segment in this WAL directory.
+///
+/// Without a WAL receiver, SQL tells only the timeline in the control file. After a switchover, that one
+/// stays old until the standby writes a page or a restart point (findings/postgres-standby-old-timeline.sh).
+pub fn later_timeline(wal: &Path, position: Lsn, known: Timeline) -> io::Result<Option<Timeline>> {
+    let mut newest = None;
+    for entry in fs::read_dir(wal)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let timeline = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
+        let Some(timeline) = timeline.filter(|timeline| *timeline > newest.unwrap_or(known)) else {
+            continue;
+        };
+        let size = match entry.metadata() {
+            // A restart point has just recycled the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            found => found?.len().max(1),
+        };
+        if waldump::segment_number(&name, size) != Some(position.0.saturating_sub(1) / size) {
+            continue;
+        }
+        let begin = local_history(wal, timeline)?.and_then(|history| Some(history.last()?.at));
+        if begin.is_some_and(|begin| begin < position) {
+            newest = Some(timeline);
+        }
+    }
+    Ok(newest)
 }
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
@@ -254,5 +284,23 @@ mod tests {
         ] {
             assert_eq!((fork(one, other), fork(other, one)), (expected, expected), "{one:?} {other:?}");
         }
+    }
+
+    #[test]
+    fn the_timeline_of_a_standby_is_found_by_its_files() {
+        const SIZE: u64 = 1 << 20;
+        let wal = tempfile::tempdir().unwrap();
+        let add_segment = |timeline, number| {
+            let name = waldump::segment_name(Timeline(timeline), number, SIZE);
+            fs::File::create(wal.path().join(name)).unwrap().set_len(SIZE).unwrap();
+        };
+        let at =
+            |position| later_timeline(wal.path(), Lsn(position), Timeline(1)).unwrap().map(|found| found.0);
+        add_segment(1, 3);
+        fs::write(wal.path().join("00000002.history"), "1\t0/300100\tno recovery target specified\n")
+            .unwrap();
+        assert_eq!(at(0x30_0200), None, "it has gone past the switch on the old timeline");
+        add_segment(2, 3);
+        assert_eq!([0x30_0100, 0x30_0200, 0x40_0000, 0x40_0001].map(at), [None, Some(2), Some(2), None]);
     }
 }

@@ -59,6 +59,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run(path: Option<&Path>) -> anyhow::Result<i32> {
     let source = ConfigSource::new(path);
     let mut loaded = source.load().map_err(|problems| anyhow::anyhow!("{problems}"))?;
+    // Root would leave files that the next start as the right user cannot write.
+    anyhow::ensure!(
+        !rustix::process::geteuid().is_root(),
+        "Postgres does not run as root, so matriarch does not either: start it with systemctl, or with sudo -u postgres"
+    );
     loaded.warnings.extend(config::readable_files(path));
     let elsewhere = loaded.node.log.dir.is_some();
     let log = log::start(&loaded.node.log)?;
