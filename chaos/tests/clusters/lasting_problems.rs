@@ -11,12 +11,13 @@ use crate::custom_methods::shared;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Each member has another problem, so that the test waits for the minute only once.
+/// Each member has another problem, so that the test waits for the minute only once. The causes are in the
+/// files of the logging collector.
 #[tokio::test]
 async fn a_failing_archive_a_standby_without_wal_and_unusable_settings_are_told() {
     let cluster = Cluster::in_slot(Spec::new(HaProgram::Matriarch, 3)).await.unwrap();
     let away = shared(&cluster, "archive").join("away");
-    let archive = json!({"archive_mode": "on", "archive_command": format!("test ! -e {}", away.display())});
+    let archive = json!({"archive_mode": "on", "logging_collector": "on", "archive_command": format!("test ! -e {}", away.display())});
     for node in &cluster.nodes {
         node.edit(&json!({"postgresql": {"parameters": archive}})).unwrap();
         node.start().unwrap();

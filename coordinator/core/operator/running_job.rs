@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use config::NodeName;
 use dcs::Moment;
 
 use crate::decision::Decision;
@@ -185,6 +186,16 @@ fn start_timeout(seen: &Observation, task: &Task) -> Duration {
     seen.settings.failover.primary_start_timeout.max(least)
 }
 
+/// Returns another member that can lead, if an operator has asked for a failover to it since this node got
+/// the lease.
+fn named_successor(seen: &Observation) -> Option<NodeName> {
+    let (view, epoch) = (seen.view(), seen.lease?.epoch);
+    let request = &view.failover.as_ref().filter(|request| request.revision.0 > epoch.0)?.value;
+    let name = NodeName::new(request.candidate.as_deref()?).ok().filter(|name| *name != seen.me.name)?;
+    let is_failover = request.leader.is_none() && request.scheduled_at.is_none();
+    (is_failover && candidates::obstacle_of_peer(seen, &view, &name, true).is_none()).then_some(name)
+}
+
 /// Returns a reason to release the lease, if the leader's server starts for too long or another
 /// member has its complete WAL.
 fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
@@ -199,6 +210,13 @@ fn start_given_up(seen: &Observation, job: &Job) -> Option<Reason> {
         && let Some(name) = candidates::candidate_with_all_wal(seen)
     {
         return Some(Reason::CandidateReady(name));
+    }
+    if matches!(job.task, Task::Promote { .. })
+        && let Some(name) = named_successor(seen)
+    {
+        return Some(Reason::CannotStart(alloc::format!(
+            "the promotion does not end, and an operator has named {name}"
+        )));
     }
     let overdue = spent >= start_timeout(seen, &job.task);
     (overdue && candidates::has_candidate(seen))

@@ -208,7 +208,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
 }
 
 fn log(context: &JobContext, postmaster: &Postmaster) -> String {
-    crate::postgres::start_stop::log_tail(&context.settings.paths.log, postmaster.log_from())
+    crate::postgres::start_stop::log_tail(&context.settings.paths, postmaster.log_from())
 }
 
 /// Reads the recovery target and the action at the target.

@@ -168,7 +168,14 @@ fn same_words(one: &str, other: &str) -> bool {
 pub fn summary(failure: &str) -> String {
     let Some((first, rest)) = failure.split_once('\n') else { return failure.to_owned() };
     let why = ["FATAL:", "PANIC:", "ERROR:", "error:"].iter().find_map(|word| {
-        rest.lines().rev().find_map(|line| line.find(word).and_then(|from| line.get(from..)))
+        // A client that comes too early gets such an error. It is not the cause of a failure.
+        let is_refused_client = |line: &&str| {
+            line.contains("FATAL:  the database system is ") && !line.contains("could not connect")
+        };
+        rest.lines()
+            .rev()
+            .filter(|line| !is_refused_client(line))
+            .find_map(|line| line.find(word).and_then(|from| line.get(from..)))
     });
     let why = why.or(rest.lines().last()).unwrap_or_default().trim();
     // For an error in a configuration file, Postgres writes the cause into an earlier line.
@@ -247,5 +254,12 @@ mod tests {
         assert_eq!(reported(&retries, 5000), [("receive".into(), 0, "nothing after 0/3000148".into())]);
         retries.state("receive", None, "");
         assert_eq!(reported(&retries, 5001), []);
+    }
+
+    #[test]
+    fn a_refused_client_is_not_the_cause_of_a_failed_start() {
+        let log =
+            "it ended:\nFATAL:  could not restore file\nFATAL:  the database system is in recovery mode";
+        assert_eq!(summary(log), "it ended: FATAL:  could not restore file");
     }
 }

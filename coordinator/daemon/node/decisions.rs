@@ -350,10 +350,11 @@ const REST: &str = "protect the REST API with a login";
 impl Node {
     /// Notes if this node waits to become a leader or a replica.
     pub(crate) fn note_progress(&self, decision: &Decision) {
-        let way_out = decision.memory.failure.as_ref().map_or(
-            "matriarchctl why shows what each member waits for; start the members that are down",
-            |last_failure| advice(&last_failure.task),
-        );
+        let way_out = decision
+            .memory
+            .failure
+            .as_ref()
+            .map_or_else(|| advice_for_wait(&decision.because), |last_failure| advice(&last_failure.task));
         match decision.because.progress() {
             MemberProgress::Done => self.retries.succeeded(ROLE),
             MemberProgress::Working if decision.memory.failure.is_none() => self.retries.succeeded(ROLE),
@@ -369,7 +370,10 @@ impl Node {
                     Some(last_failure) => {
                         format!("{because}; {} failed: {}", last_failure.task, last_failure.what)
                     }
-                    None => because,
+                    None => match (&decision.because, &self.postgres.history_reader.error) {
+                        (Reason::ReadLeaderHistory(_), Some(error)) => format!("{because}; {error}"),
+                        _ => because,
+                    },
                 };
                 self.retries.state(ROLE, Some(cause), way_out);
             }
@@ -445,6 +449,25 @@ impl Node {
     }
 }
 
+/// What the operator can do if a node waits for long, and no job has failed.
+fn advice_for_wait(reason: &Reason) -> &'static str {
+    match reason {
+        Reason::Promoting => {
+            "look at restore_command and pre_promote on this host, because one of them may hang; matriarchctl failover --candidate NAME lets another member lead"
+        }
+        Reason::StartingHere => {
+            "look at Postgres's log and at restore_command on this host, because it may hang; after a change run matriarchctl restart"
+        }
+        Reason::ReadLeaderHistory(_) => {
+            "let this member log in to the leader's Postgres, as the rewind user or the superuser"
+        }
+        Reason::CannotRejoin(_) => {
+            "matriarchctl reinit makes a new copy, and keeps the old data in the quarantine"
+        }
+        _ => "matriarchctl why shows what each member waits for; start the members that are down",
+    }
+}
+
 /// What the operator can do about a failing job.
 fn advice(task: &Task) -> &'static str {
     match task {
@@ -453,6 +476,9 @@ fn advice(task: &Task) -> &'static str {
         }
         Task::Initdb | Task::FirstStart { .. } | Task::CloneRemote => {
             "correct the cause in the section bootstrap or on this host, and start the daemon again"
+        }
+        Task::StartStandby { .. } | Task::RestartInPlace { .. } => {
+            "correct what Postgres's log says; a value from ALTER SYSTEM is in postgresql.auto.conf of the data directory, and wins over the settings; it is tried again automatically"
         }
         _ => "correct what Postgres's log says; it is tried again automatically",
     }
@@ -485,10 +511,10 @@ impl Node {
             return;
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
-        let (log, from) = (self.config.settings.paths.log.clone(), postmaster.log_from());
+        let (paths, from) = (self.config.settings.paths.clone(), postmaster.log_from());
         let end = tokio::time::timeout(
             LOG_READ_TIMEOUT,
-            run_blocking(move || Ok(start_stop::log_tail(&log, from))),
+            run_blocking(move || Ok(start_stop::log_tail(&paths, from))),
         )
         .await;
         let output = end.ok().and_then(Result::ok).unwrap_or_default();
@@ -496,8 +522,14 @@ impl Node {
         if self.decisions.log_limit.allows_rarely("this standby receives nothing", now) {
             tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
         }
-        let way_out = "correct what that line says; pg_hba.conf and max_wal_senders are the leader's";
-        self.retries.state_since(RECEIVE, &why, way_out, since);
+        let is_paused =
+            self.postgres.instance.last_status().is_some_and(|(_, status)| status.standby.replay_paused);
+        let (why, way_out) = match why.as_str() {
+            _ if is_paused => ("its replay is paused", "run select pg_wal_replay_resume() on this member"),
+            why if why.contains("has already been removed") => (why, "matriarchctl reinit makes a new copy"),
+            why => (why, "correct what that line says; pg_hba.conf and max_wal_senders are the leader's"),
+        };
+        self.retries.state_since(RECEIVE, why, way_out, since);
     }
 }
 

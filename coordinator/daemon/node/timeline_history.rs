@@ -37,7 +37,9 @@ pub struct HistoryRequest {
 #[derive(Debug, Default)]
 pub struct HistoryReader {
     under_way: JoinSet<anyhow::Result<LeaderHistory>>,
-    said: RateLimit,
+    log_limit: RateLimit,
+    /// Why the last read failed.
+    pub error: Option<String>,
 }
 
 impl HistoryReader {
@@ -55,12 +57,16 @@ impl HistoryReader {
     pub async fn next(&mut self) -> Option<LeaderHistory> {
         loop {
             match self.under_way.join_next().await {
-                Some(Ok(Ok(history))) => return Some(history),
+                Some(Ok(Ok(history))) => {
+                    self.error = None;
+                    return Some(history);
+                }
                 Some(Ok(Err(error))) => {
                     let why = format!("{error:#}");
-                    if self.said.allows_rarely(&why, Moment::now()) {
+                    if self.log_limit.allows_rarely(&why, Moment::now()) {
                         tracing::warn!("{why}");
                     }
+                    self.error = Some(why);
                     return None;
                 }
                 Some(Err(_)) => {}

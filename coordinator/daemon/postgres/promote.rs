@@ -81,7 +81,7 @@ pub async fn promote(
     let done = tokio::select! {
         done = writable => done,
         () = wait_for_replay_stall(session, time_limit) => Err(RunError::NotPromoted { after: time_limit }),
-        () = postmaster.exited() => Err(RunError::Ended { log: log_tail(&paths.log, postmaster.log_from()) }),
+        () = postmaster.exited() => Err(RunError::Ended { log: log_tail(paths, postmaster.log_from()) }),
     };
     if ended > 0 {
         tracing::warn!("sessions that held up the promotion were ended: {ended}");

@@ -7,7 +7,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use config::VersionFeature;
@@ -29,6 +29,9 @@ const CGROUP_TIMEOUT: Duration = Duration::from_millis(20);
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server that will be restarted waits for standbys that do not answer.
 pub const STANDBY_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// With these words Postgres names the folder of its logging collector.
+const COLLECTOR: &str = "Future log output will appear in directory \"";
 
 /// Why the server could not be started, stopped or promoted.
 #[derive(Debug, thiserror::Error)]
@@ -116,8 +119,7 @@ pub async fn start(
     drop(stopped);
     let from = log.metadata().map_or(0, |log| log.len());
     let pid = program.start_detached(log)?;
-    let postmaster =
-        Postmaster::open(pid).map_err(|_| RunError::Ended { log: log_tail(&paths.log, from) })?;
+    let postmaster = Postmaster::open(pid).map_err(|_| RunError::Ended { log: log_tail(paths, from) })?;
     // If this is not permitted, the processes are killed one by one later.
     let _ =
         tokio::time::timeout(CGROUP_TIMEOUT, run_blocking(move || cgroup::move_into_own_cgroup(pid))).await;
@@ -187,7 +189,7 @@ pub async fn wait_ready(paths: &Paths, postmaster: &Postmaster, deadline: Durati
         done = tokio::time::timeout(deadline, ready) => {
             done.map_err(|_| RunError::NotReady { after: deadline })
         }
-        () = postmaster.exited() => Err(RunError::Ended { log: log_tail(&paths.log, postmaster.log_from()) }),
+        () = postmaster.exited() => Err(RunError::Ended { log: log_tail(paths, postmaster.log_from()) }),
     }
 }
 
@@ -289,8 +291,27 @@ pub fn reload(postmaster: &Postmaster) -> Result<(), RunError> {
 }
 
 /// Returns the last lines of the server's log after its first `from` bytes, which belong to earlier
-/// starts. If a logging collector is used, they name the other log.
-pub fn log_tail(log: &Path, from: u64) -> String {
+/// starts. With `logging_collector`, the last lines of the collector's newest file follow.
+pub fn log_tail(paths: &Paths, from: u64) -> String {
+    let own = file_tail(&paths.log, from);
+    let folder = own.rsplit_once(COLLECTOR).and_then(|(_, rest)| rest.split('"').next());
+    match folder.and_then(|folder| newest_text_log(&paths.data_dir.join(folder))) {
+        Some(file) => format!("{own}\nin {}:\n{}", file.display(), file_tail(&file, 0)),
+        None => own,
+    }
+}
+
+/// Returns the log file in this folder that was written last. Files in CSV or JSON are left out.
+fn newest_text_log(folder: &Path) -> Option<PathBuf> {
+    let files = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path());
+    let texts = files.filter(|file| file.extension().is_none_or(|end| end != "csv" && end != "json"));
+    texts
+        .filter_map(|file| Some((file.metadata().ok().filter(fs::Metadata::is_file)?.modified().ok()?, file)))
+        .max()
+        .map(|(_, file)| file)
+}
+
+fn file_tail(log: &Path, from: u64) -> String {
     let read = || -> io::Result<Vec<u8>> {
         let mut file = fs::File::open(log)?;
         let length = file.metadata()?.len();

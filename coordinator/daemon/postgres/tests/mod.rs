@@ -55,7 +55,7 @@ pub fn real<F: AsyncFnOnce(&TestDir)>(body: F) {
         runtime().block_on(process::kill_all(&paths, LONG)).unwrap();
         remove_segment(&paths);
         if outcome.is_err() {
-            eprintln!("--- log of {}:\n{}", paths.data_dir.display(), start_stop::log_tail(&paths.log, 0));
+            eprintln!("--- log of {}:\n{}", paths.data_dir.display(), start_stop::log_tail(&paths, 0));
         }
     }
     if let Err(panic) = outcome {
