@@ -254,7 +254,19 @@ impl ClusterConfig {
     #[must_use]
     pub fn new_problem(before: &Value, after: &Value) -> Option<String> {
         let errors = |document: &Value| {
-            Self::wrong_values(document).iter().map(ToString::to_string).collect::<Vec<_>>()
+            let mut problems = Self::wrong_values(document);
+            // A node corrects this value, but the operator would count on a failover time that it never has.
+            let is_unusable = |problem: &Problem| {
+                problem.path == "failure_timeout" && problem.severity == Severity::Warning
+            };
+            problems.extend(
+                Self::from_document(document)
+                    .1
+                    .into_iter()
+                    .filter(is_unusable)
+                    .map(|problem| Problem { severity: Severity::Error, ..problem }),
+            );
+            problems.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let known = errors(before);
         let new: Vec<String> = errors(after).into_iter().filter(|problem| !known.contains(problem)).collect();

@@ -22,7 +22,10 @@ pub(crate) fn adjust(config: &mut ClusterConfig, tree: &YamlNode, prefix: &str, 
         problems.push(Problem::warning(
             &tree.place_of("failure_timeout"),
             &format!("{prefix}failure_timeout"),
-            format!("is {}, and a healthy network can be silent for longer; 0.3 s is used", shown(silence)),
+            format!(
+                "is {}, and a healthy network can be silent for longer than that, so 0.3 s is the least",
+                shown(silence)
+            ),
             "write at least 300ms, or 0 to always wait for the end of the lease",
         ));
     }

@@ -496,6 +496,10 @@ fn only_new_errors_count() {
     let new_problem = |before: &Value, after: &Value| ClusterConfig::new_problem(before, after);
     let good = json!({"ttl": 30});
     assert_eq!(new_problem(&good, &json!({"ttl": 20, "unknown_key": 1})), None);
+    assert!(new_problem(&good, &json!({"failure_timeout": "50ms"})).unwrap().contains("at least 300ms"));
+    assert!(
+        new_problem(&good, &json!({"ttl": 20, "failure_timeout": 60})).unwrap().contains("less than ttl")
+    );
     let problem = new_problem(&good, &json!({"ttl": "soon"})).unwrap();
     assert!(problem.contains("ttl"), "{problem}");
     assert_eq!(new_problem(&json!({"ttl": "soon"}), &json!({"ttl": "soon", "pause": true})), None);

@@ -75,14 +75,14 @@ impl Recorder {
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let files = RecorderFiles::new(dir, size, header);
-        let desk = RecorderThread { files: files, lost: Arc::clone(&lost), complained: false, retries };
+        let desk = RecorderThread { files, lost: Arc::clone(&lost), complained: false, retries };
         let before = recollection.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             desk.run(&decisions, &before);
             drop(end);
         })?;
         let channel = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
-        Ok(Self { recollection, channel: channel, ..Self::default() })
+        Ok(Self { recollection, channel, ..Self::default() })
     }
 
     /// Records a decision if it differs from the previous one.

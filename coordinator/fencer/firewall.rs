@@ -78,16 +78,7 @@ impl Firewall {
         };
         thread::Builder::new().name("firewall".to_owned()).stack_size(STACK).spawn(work)?;
         let again = Moment::default();
-        Ok(Self {
-            sender: sender,
-            state,
-            changed,
-            filter: None,
-            installed: false,
-            served: None,
-            again,
-            ended,
-        })
+        Ok(Self { sender, state, changed, filter: None, installed: false, served: None, again, ended })
     }
 
     /// Sets the port. If the firewall is off, a table of an earlier run is still removed.

@@ -244,7 +244,7 @@ fn collect_evidence(paths: &Paths, request: &PurgeRequest) -> PurgeEvidence {
         cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),
         protected: request.protected,
         paused: request.paused,
-        authorization: authorization,
+        authorization,
     }
 }
 

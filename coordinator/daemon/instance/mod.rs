@@ -255,7 +255,7 @@ impl Instance {
             ending: ServerEnding { crashed, down, ..ServerEnding::default() },
             wal: WalProgress { last_flush, rate: self.wal.rate, ..WalProgress::default() },
             disk,
-            log_limit: log_limit,
+            log_limit,
             ..Self::default()
         };
     }

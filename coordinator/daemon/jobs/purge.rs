@@ -139,7 +139,7 @@ async fn permit_request(
         cluster_lock: None,
         protected: approvals::is_protected(&settings.paths, own.deletion_protection),
         paused: settings.cluster.pause,
-        authorization: authorization,
+        authorization,
     })
 }
 

@@ -61,7 +61,7 @@ impl Renewer {
         grace: watch::Sender<Duration>,
     ) -> Self {
         Self {
-            settings: settings,
+            settings,
             dcs: None,
             leadership: None,
             publish,

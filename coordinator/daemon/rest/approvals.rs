@@ -186,7 +186,7 @@ impl CommandRunner {
         let order = PurgeOrder {
             entry: entry.clone(),
             identity: Some(identity),
-            authorization: authorization,
+            authorization,
             who,
             why: request.reason.clone(),
         };

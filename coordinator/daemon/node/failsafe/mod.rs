@@ -378,11 +378,10 @@ impl FailsafeCalls {
         let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
         let Some(url) = url else {
             let reply = FailsafeReply::Refused("it has published no api_url".to_owned());
-            self.known
-                .insert(name.clone(), FailsafeAnswer { asked: sent, open: false, reply: reply, given, at });
+            self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: false, reply, given, at });
             return;
         };
-        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply: reply, given, at });
+        self.known.insert(name.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at });
         self.asked_at.insert(name.clone(), url.clone());
         let asked = MemberPromise { epoch, sent, span, forgetful: false };
         self.revision = held.revision;
@@ -409,8 +408,7 @@ impl FailsafeCalls {
         }
         let given = before.and_then(|promise_answer| promise_answer.given);
         let reply = before.map_or(FailsafeReply::Nothing, |promise_answer| promise_answer.reply.clone());
-        self.known
-            .insert(me.clone(), FailsafeAnswer { asked: sent, open: true, reply: reply, given, at: None });
+        self.known.insert(me.clone(), FailsafeAnswer { asked: sent, open: true, reply, given, at: None });
         let me = me.clone();
         self.open.spawn(async move {
             let reply = match vote.await {

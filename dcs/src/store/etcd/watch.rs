@@ -50,13 +50,7 @@ impl EtcdWatch {
             match opened.unwrap_or_else(|_| Err(silent())) {
                 Ok(stream) => {
                     let server_changes = pool.server_changes();
-                    return Ok(Self {
-                        pool: Arc::clone(pool),
-                        endpoint,
-                        stream,
-                        server_changes: server_changes,
-                        due: None,
-                    });
+                    return Ok(Self { pool: Arc::clone(pool), endpoint, stream, server_changes, due: None });
                 }
                 Err(outcome) => {
                     if let Some(error) = pool.note_failure(&endpoint, outcome, true, &mut attempts) {
