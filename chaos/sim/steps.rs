@@ -142,7 +142,7 @@ impl World {
             Step::RequestPromises(names) => self.request_promises(name, names),
             Step::RequestVotes { names, epoch } => self.request_votes(name, names, *epoch),
             Step::ExtendLease { epoch, sent, span, until } => {
-                self.extend_lease(name, *epoch, *sent, *span, *until)
+                self.extend_lease(name, *epoch, *sent, *span, *until);
             }
             Step::Acquire(_) | Step::Adopt { .. } | Step::Release { .. } => self.lease(name, step)?,
             Step::RemoveLeader { leader, sync } => self.remove_leader(name, leader, sync.as_ref())?,

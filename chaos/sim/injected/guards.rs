@@ -157,7 +157,7 @@ impl World {
                 }
             }
             InjectedBug::NamesNeverSet => {
-                decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)))
+                decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));
             }
             InjectedBug::WritesOnAlone if decision.because == Reason::ContinueAsPrimary => {
                 decision.steps.retain(|step| !matches!(step, Step::SetStandbyNames(_)));

@@ -157,7 +157,7 @@ impl LeaderWork<'_> {
         let newest = backups.last().map(|newest| &newest.label);
         problems.extend(gaps.iter().filter(|gap| Some(&gap.after) == newest).map(ToString::to_string));
         update_state(self.state, |state| {
-            state.verified = Some(BackupVerification { at: now(), problems, gaps })
+            state.verified = Some(BackupVerification { at: now(), problems, gaps });
         });
         Ok(())
     }

@@ -126,7 +126,7 @@ impl ServedCopy {
             return list("the daemon ended before this copy was complete".to_owned());
         }
         update_state(&left.state, |state| {
-            state.copy = Some(RestoredCopy { socket: None, ..left.copy.clone() })
+            state.copy = Some(RestoredCopy { socket: None, ..left.copy.clone() });
         });
         let served = async {
             // The server may have outlived its daemon.
@@ -224,7 +224,7 @@ impl ServedCopy {
         }
         let progress = |percent| {
             update_state(&self.state, |state| {
-                state.copy.iter_mut().for_each(|copy| copy.percent = Some(percent))
+                state.copy.iter_mut().for_each(|copy| copy.percent = Some(percent));
             });
         };
         let command = scratch::restore_command(&self.settings, &backup);

@@ -137,13 +137,13 @@ impl Renewer {
                 }
             }
             Err(RenewError::LeaseGone) => {
-                self.note_lost("its session has ended in the store", LostKeyState::Gone)
+                self.note_lost("its session has ended in the store", LostKeyState::Gone);
             }
             Err(RenewError::Lost { holder: Some(holder) }) => {
                 self.note_lost(&format!("{holder} holds it"), LostKeyState::Taken);
             }
             Err(RenewError::Lost { holder: None }) => {
-                self.note_lost("the leader key is gone", LostKeyState::Gone)
+                self.note_lost("the leader key is gone", LostKeyState::Gone);
             }
             Err(RenewError::Store(error)) => {
                 self.failures += 1;

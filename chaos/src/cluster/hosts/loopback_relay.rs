@@ -138,7 +138,7 @@ impl RelayedConnection {
             let mut cuts = self.cuts.clone();
             drop(tokio::time::timeout(SEARCH_DELAY, cuts.wait_for(|cuts| !cuts.is_empty())).await);
             self.source().await;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             _closed = self.forward(from) => {}

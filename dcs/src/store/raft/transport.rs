@@ -337,7 +337,7 @@ mod tests {
         let queues = (mpsc::channel(1).0, mpsc::channel(1).0);
         let transport = Transport::new((1, String::new(), address.to_string()), security, queues, new);
         let meet = |member: u64| {
-            transport.add_unknown_member(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap())
+            transport.add_unknown_member(&Hello::new(9, member, format!("127.0.0.1:{member}")).unwrap());
         };
         let others = || transport.others.borrow().keys().copied().collect::<Vec<u64>>();
         (1..4).for_each(meet);
