@@ -90,7 +90,10 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
     // A file that cannot be read gives an error of one line.
     for (text, wrong) in [
         (text.replacen(r#"{"matriarch_decisions":3,"#, r#"{"matriarch_decisions":9,"#, 1), "is in format 9"),
-        (text.replacen(r#""seen":"#, r#""saw":"#, 1), "as matriarch 0.1.0 saw it, which this program"),
+        (
+            text.replacen(r#""reachable":"#, r#""reached":"#, 1),
+            "as matriarch 0.1.0 saw it, which this program",
+        ),
         ("name: n1\n".to_owned(), "holds no recorded decisions"),
     ] {
         std::fs::write(&planted, text).unwrap();
