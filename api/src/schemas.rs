@@ -348,11 +348,7 @@ static TYPES: &[(&str, &str, &[SchemaField])] = &[
         &[
             ("at", "integer", "When it ended."),
             ("problems", "[string]", "Damaged files and missing segments."),
-            (
-                "gaps",
-                "[object]",
-                "Each missing or damaged WAL segment (segment, is_damaged), and the backup before it (after).",
-            ),
+            ("gaps", "[object]", "Missing or damaged WAL (segment, is_damaged), and its backup (after)."),
         ],
     ),
     (

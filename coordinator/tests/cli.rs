@@ -86,7 +86,7 @@ fn a_node_of_citus_is_refused() {
 /// orphaned processes, and ends with the daemon.
 #[test]
 fn as_the_first_process_it_reaps_and_passes_signals_on() {
-    let own = ["--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
+    let own = ["--user", "--map-user=1000", "--map-group=1000", "--pid", "--fork", "--kill-child"];
     if !Command::new("unshare").args(own).arg("true").status().is_ok_and(|status| status.success()) {
         return println!("the first process of a container IS NOT TESTED HERE: no namespaces of our own");
     }
@@ -101,6 +101,10 @@ fn as_the_first_process_it_reaps_and_passes_signals_on() {
         dir.path().join("data").display()
     );
     std::fs::write(&file, yaml).unwrap();
+    let mut as_root = Command::new("unshare");
+    let refused =
+        as_root.arg("--map-root-user").arg(env!("CARGO_BIN_EXE_matriarch")).arg(&file).output().unwrap();
+    assert!(text(&refused.stderr).contains("does not run as root"), "{refused:?}");
     let log = std::fs::File::create(dir.path().join("log")).unwrap();
     let mut outer = Command::new("unshare")
         .args(own)
@@ -129,7 +133,16 @@ fn as_the_first_process_it_reaps_and_passes_signals_on() {
     let daemon = children(first)[0];
     // If the parent of a process ends, the first process becomes its parent.
     let orphan = Command::new("nsenter")
-        .args(["--user", "--pid", "--target", &first.to_string(), "sh", "-c", "(sleep 600 &)"])
+        .args([
+            "--user",
+            "--preserve-credentials",
+            "--pid",
+            "--target",
+            &first.to_string(),
+            "sh",
+            "-c",
+            "(sleep 600 &)",
+        ])
         .status()
         .unwrap();
     assert!(orphan.success());

@@ -53,6 +53,8 @@ pub struct PgBouncerLink {
     is_crash_pause: bool,
     /// The beginning of the local primary that PgBouncer knows (`PgBouncerState::begun`).
     known_start: u64,
+    /// PgBouncer leads to the local server, and that has been the primary ever since.
+    leads_here: bool,
     /// When PgBouncer got the address of the local primary.
     address_set_at: Moment,
     /// Since when clients have been seen to wait.
@@ -86,6 +88,7 @@ impl PgBouncerLink {
             has_paused: false,
             is_crash_pause: false,
             known_start: 0,
+            leads_here: false,
             address_set_at: Moment::default(),
             paused: None,
             restore: None,
@@ -150,6 +153,7 @@ impl PgBouncerLink {
         state: &watch::Receiver<PgBouncerState>,
     ) -> anyhow::Result<()> {
         let Some((name, own)) = &now.me else { return Ok(()) };
+        self.leads_here &= matches!(now.server, LocalServerRole::Primary | LocalServerRole::Stopping);
         let (console, is_new) = match self.console.take() {
             Some(console) => (console, false),
             None => (Console::open(&self.config, &self.address).await?, true),
@@ -167,12 +171,20 @@ impl PgBouncerLink {
         // A PgBouncer that was restarted has read its first file again, with any address or none.
         let may_be_restarted = is_new && self.config.address != NewAddress::Same;
         if now.server == LocalServerRole::Primary && (self.known_start != now.begun || may_be_restarted) {
-            self.set_address(&console, name, own).await?;
+            // RECONNECT and RELOAD cancel PgBouncer's logins to the server. Without a pause, clients then
+            // get "server login has been failing" (seen with 1.26). So neither is sent without need.
+            let is_served = self.leads_here && !console.is_paused(&self.config).await?;
+            if !is_served || may_be_restarted {
+                self.set_address(&console, name, own).await?;
+            }
             // If the server is about to stop, its clients must go on waiting.
             let still =
                 |state: &PgBouncerState| state.begun == now.begun && state.server == LocalServerRole::Primary;
             if still(&state.borrow()) {
-                self.resume(&console).await?;
+                if !is_served {
+                    self.resume(&console).await?;
+                }
+                self.leads_here = true;
                 (self.known_start, self.has_paused, self.address_set_at) = (now.begun, false, Moment::now());
                 tracing::info!("PgBouncer at {} leads its clients to {own}", self.address);
             }
