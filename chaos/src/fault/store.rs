@@ -89,10 +89,10 @@ pub async fn inject(faulted: &FaultedCluster, loss: StoreFault) -> anyhow::Resul
         StoreFault::LeaderKeyOverwritten => {
             let name = faulted.cluster.key("leader");
             let before = faulted.cluster.store.get(&name).await?.context("there is no leader key")?;
-            faulted.cluster.store.put(&name, "somebody-else").await?;
+            faulted.cluster.store.put(&name, "other-leader").await?;
             changed(faulted, &name, before.modified).await?;
             Ok(InjectedFault::all(
-                format!("the key {name} says somebody-else instead of {}", before.value),
+                format!("the key {name} says other-leader instead of {}", before.value),
                 FaultRepair::None,
             ))
         }

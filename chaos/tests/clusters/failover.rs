@@ -198,14 +198,14 @@ async fn a_member_that_must_not_lead_does_not() {
 async fn a_leader_that_lost_its_key_stops_writing_at_once() {
     let cluster = THREE.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
-    cluster.store.put(&cluster.key("leader"), "somebody-else").await.unwrap();
+    cluster.store.put(&cluster.key("leader"), "other-leader").await.unwrap();
     let stopped = until(cluster.ttl(), "the end of writes", async || {
         let writable = leader.cell("select not pg_is_in_recovery()").await;
         Ok((writable.ok().as_deref() != Some("t") && leader.code("/primary").await != 200).then_some(()))
     });
     cluster.explain(stopped.await).unwrap();
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_eq!(key.value, "somebody-else");
+    assert_eq!(key.value, "other-leader");
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

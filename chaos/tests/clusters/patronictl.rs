@@ -415,7 +415,7 @@ async fn pending_restarts_are_shown_and_done() {
     // Standbys may already have restarted, because the leader now has a higher value.
     let said = ctl(&cluster, "patronictl", &["restart", "demo", "--pending", "--force"]).await.unwrap();
     assert!(said.contains("Success: restart on member "), "{said}");
-    let done = until(TIMEOUT, "nobody who waits for a restart", async || {
+    let done = until(TIMEOUT, "no member with a pending restart", async || {
         let shown = ctl(&cluster, "patronictl", &["list"]).await?;
         Ok((!shown.contains("Pending restart")).then_some(()))
     });

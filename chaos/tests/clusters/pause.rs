@@ -25,7 +25,7 @@ async fn resume(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Waits until every member key shows that the member is paused, or that it is not.
 pub async fn wait_pause(cluster: &Cluster, paused: bool) -> anyhow::Result<()> {
-    let told = until(TIMEOUT, "every member to heed the pause, or its end", async || {
+    let told = until(TIMEOUT, "every member to report the new pause setting", async || {
         let members = cluster.store.keys(&cluster.key("members/")).await?;
         let heed = members.iter().filter(|member| {
             serde_json::from_str::<Value>(&member.value)

@@ -198,7 +198,7 @@ async fn the_one_ahead_takes_over(leader: usize, ahead: usize, expire: bool) -> 
     old.start()?;
     cluster.wait_streaming(old, next, TIMEOUT).await?;
     cluster.wait_healthy(TIMEOUT).await?;
-    let gone = until(TIMEOUT, "the end of the row that nobody else had", async || {
+    let gone = until(TIMEOUT, "the removal of the row that no other member had", async || {
         Ok((old.sql("select * from extra").await?.is_empty()).then_some(()))
     });
     cluster.explain(gone.await)?;

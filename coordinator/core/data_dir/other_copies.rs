@@ -156,8 +156,8 @@ mod tests {
             Err(RemovalRefusal::TooFewCopies { left: 2, wanted: 3 })
         );
         // The setting 0 still requires one copy.
-        let nobody = Copies { wanted: 0, members: alloc::vec![], ..enough() };
-        assert_eq!(check_remaining(&nobody), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 1 }));
+        let no_copies = Copies { wanted: 0, members: alloc::vec![], ..enough() };
+        assert_eq!(check_remaining(&no_copies), Err(RemovalRefusal::TooFewCopies { left: 0, wanted: 1 }));
     }
 
     #[test]
