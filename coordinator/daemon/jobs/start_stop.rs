@@ -169,7 +169,7 @@ async fn start_with(
     match start_stop::wait_ready(&settings.paths, &postmaster, wait).await {
         Ok(()) => {
             if how == StartRole::Primary && !closed && !context.untested {
-                context.pgbouncers.note_writable();
+                context.pgbouncers.note_writable(&postmaster);
             }
             let paths = settings.paths.clone();
             let rate = run_blocking(move || {
@@ -301,7 +301,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     promote::release_timelines(&settings.paths).context("removing the marks of used timelines")?;
     promoted?;
     if !context.untested {
-        context.pgbouncers.note_writable();
+        context.pgbouncers.note_writable(postmaster);
     }
     // The health checks must not wait for the disk while the configuration is written.
     context.refresh.notify_one();

@@ -61,6 +61,8 @@ struct PgBouncerState {
     ended: Option<u32>,
     /// The local primary has ended without a planned stop, and has not taken writes since.
     has_crashed: bool,
+    /// A job has reported that the server takes writes. The status still describes the time before.
+    is_status_old: bool,
 }
 
 impl PgBouncerState {
@@ -78,6 +80,25 @@ impl PgBouncerState {
         self.begun += u64::from(server == LocalServerRole::Primary && self.server != server);
         self.has_crashed &= server != LocalServerRole::Primary;
         self.server = server;
+        self.is_status_old = false;
+    }
+
+    /// Takes the role of the local server from the status of a cycle. An old status is ignored, unless
+    /// the lease is lost: otherwise clients would be paused once more, and the start would count twice.
+    fn note_status(&mut self, status: &NodeStatus, postmaster: Option<u32>) {
+        self.is_unmanaged = status.settings.pause || status.settings.standby_cluster;
+        self.ended = self.ended.filter(|ended| postmaster == Some(*ended));
+        let role = server(status, self.server);
+        let is_old =
+            self.is_status_old && matches!(role, LocalServerRole::Stopping | LocalServerRole::Starting);
+        if self.ended.is_none() && !is_old {
+            self.become_server(role);
+        }
+    }
+
+    fn note_writable(&mut self) {
+        self.become_server(LocalServerRole::Primary);
+        (self.ended, self.is_status_old) = (None, true);
     }
 }
 
@@ -96,26 +117,28 @@ pub struct PgBouncers {
 impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
     pub fn note(&self, settings: &Settings, status: &NodeStatus, postmaster: Option<Arc<Postmaster>>) {
-        let running = postmaster.as_ref().map(|postmaster| postmaster.pid());
-        self.postmaster.send_if_modified(|known| {
-            let is_same = known.as_ref().map(Arc::as_ptr) == postmaster.as_ref().map(Arc::as_ptr);
-            *known = postmaster;
-            !is_same
-        });
         self.state.send_if_modified(|state| {
             let mut now = state.clone();
             if now.config != settings.node.pgbouncer {
                 now.config.clone_from(&settings.node.pgbouncer);
             }
             now.me = Some((settings.node.name.clone(), settings.server.address.clone()));
-            now.ended = state.ended.filter(|ended| running == Some(*ended));
-            if now.ended.is_none() {
-                now.become_server(server(status, state.server));
-            }
-            now.is_unmanaged = status.settings.pause || status.settings.standby_cluster;
+            now.note_status(status, postmaster.as_ref().map(|postmaster| postmaster.pid()));
             let changed = now != *state;
             *state = now;
             changed
+        });
+        if !self.state.borrow().is_status_old {
+            self.watch_postmaster(postmaster);
+        }
+    }
+
+    /// Makes [`Self::notice_crash`] wait for the end of this postmaster.
+    fn watch_postmaster(&self, postmaster: Option<Arc<Postmaster>>) {
+        self.postmaster.send_if_modified(|known| {
+            let is_same = known.as_ref().map(Arc::as_ptr) == postmaster.as_ref().map(Arc::as_ptr);
+            *known = postmaster;
+            !is_same
         });
     }
 
@@ -143,8 +166,9 @@ impl PgBouncers {
     }
 
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
-    pub fn note_writable(&self) {
-        self.state.send_modify(|state| state.become_server(LocalServerRole::Primary));
+    pub fn note_writable(&self, postmaster: &Arc<Postmaster>) {
+        self.state.send_modify(PgBouncerState::note_writable);
+        self.watch_postmaster(Some(Arc::clone(postmaster)));
     }
 
     /// Notices the end of the local postmaster while the main loop may still be busy.
@@ -164,9 +188,11 @@ impl PgBouncers {
                 }
             };
             tokio::select! {
+                // The end of an earlier postmaster is no crash of the present one.
+                biased;
+                _ = running.changed() => {}
                 // The next postmaster is another one.
                 () = ended => drop(running.changed().await),
-                _ = running.changed() => {}
             }
         }
     }
@@ -224,6 +250,31 @@ mod tests {
     use dcs::{Epoch, Moment};
 
     use super::*;
+
+    #[test]
+    fn a_status_from_before_a_start_does_not_pause_the_clients_again() {
+        let lease = Some(LeaseStatus { epoch: Epoch(1), until: Moment::now() });
+        let old = NodeStatus { lease, ..NodeStatus::unknown("demo".to_owned(), NodeName::new("n1").unwrap()) };
+        let with = |state, writable| {
+            let mut status = old.clone();
+            (status.postgres.state, status.postgres.writable) = (state, writable);
+            status
+        };
+        for before in [PostgresState::Restarting, PostgresState::Crashed, PostgresState::Stopped] {
+            let mut state = PgBouncerState::default();
+            state.note_writable();
+            state.note_status(&with(before, false), None);
+            assert_eq!(state.server, LocalServerRole::Primary, "{before:?}");
+            state.note_status(&with(PostgresState::Running, true), Some(7));
+            assert_eq!((state.server, state.begun), (LocalServerRole::Primary, 1), "{before:?}");
+            state.note_status(&with(before, false), None);
+            assert_ne!(state.server, LocalServerRole::Primary, "a later {before:?} counts");
+        }
+        let mut state = PgBouncerState::default();
+        state.note_writable();
+        state.note_status(&NodeStatus { lease: None, ..with(PostgresState::Stopped, false) }, None);
+        assert_eq!(state.server, LocalServerRole::Other, "a lost lease counts at once");
+    }
 
     #[test]
     fn a_primary_stays_one_until_it_ends_or_stops() {
