@@ -292,16 +292,16 @@ fn compare_with_leader(
     }
 }
 
-/// True while a standby that does not stream yet may report an old timeline: that of its last
-/// restart point. Wait until it had time to stream before its history is judged.
+/// True while a standby may report an old timeline. Without a stream, it reports that of its last
+/// restart point. With one, it may switch between the reads of its timeline and of its position. So
+/// its history is judged only after it had time to stream on the leader's timeline.
 fn is_timeline_uncertain(
     seen: &Observation,
     memory: &mut Memory,
     running: &RunningPostgres,
     leaders: Timeline,
 ) -> bool {
-    let streaming = running.standby.as_ref().is_some_and(|standby| standby.streaming);
-    if streaming || running.timeline >= leaders {
+    if running.timeline >= leaders {
         return false;
     }
     let since = *memory.replica.not_streaming_since.get_or_insert(seen.now);
@@ -334,5 +334,37 @@ fn reinitialize(seen: &Observation, mut memory: Memory, name: &NodeName) -> Deci
             }
             bootstrap::reclone(seen, memory, name, RemovalReason::Reinitialize, because)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use config::ClusterConfig;
+    use dcs::{Epoch, Lsn, StatusRecord};
+
+    use super::*;
+    use crate::observation::LeaderHistory;
+    use crate::sample::{self, NOW, name};
+
+    /// The status has the old timeline, and a position that was read after the switch to the new one.
+    #[test]
+    fn a_standby_that_changes_its_timeline_is_not_stopped_at_once() {
+        let mut view = sample::view(StatusRecord::default());
+        view.members.entry(name("n1")).or_default().role = "primary".to_string();
+        let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
+        seen.storage.timelines.leader = Some(LeaderHistory {
+            member: name("n1"),
+            epoch: Epoch(5),
+            timeline: Timeline(2),
+            switches: alloc::vec![(Timeline(1), Lsn(90))],
+            settled: true,
+        });
+        let first = decide(&seen, Memory::default(), &name("n1"));
+        assert_eq!(first.steps, []);
+        seen.now = NOW + NO_STREAM_TIMEOUT;
+        let later = decide(&seen, first.memory, &name("n1"));
+        assert_eq!(later.steps, [Step::Begin(Task::Stop(StopMode::Fast))], "it has really diverged");
     }
 }
