@@ -10,8 +10,11 @@ use anyhow::Context;
 use crate::cluster::user::RunAs;
 use crate::cluster::{packages, process};
 
-/// Size of each volume.
-pub const SIZE: u64 = 1024 * 1024 * 1024;
+/// Size of each volume, in bytes. A rewind needs room for three times the WAL: two copies of its own, and that of
+/// the leader.
+const SIZE: u64 = 2 << 30;
+/// [`fill`] writes this many bytes. It only reserves the rest, which takes no time and no memory.
+const WRITTEN: u64 = 64 << 20;
 
 /// Timeout of a tool such as `mount`.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,8 +109,13 @@ pub fn image(at: &Path) -> PathBuf {
 /// # Errors
 /// If this file cannot be created.
 pub fn fill(at: &Path) -> anyhow::Result<()> {
-    use std::io::Write as _;
+    use std::io::{Seek as _, SeekFrom, Write as _};
     let mut filler = std::fs::File::create(at.join("filler"))?;
+    let volume = rustix::fs::statvfs(at)?;
+    let reserved = (volume.f_bavail * volume.f_frsize).saturating_sub(WRITTEN);
+    if rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, reserved).is_ok() {
+        filler.seek(SeekFrom::End(0))?;
+    }
     let block = vec![0u8; 1024 * 1024];
     // Write large blocks first, then small ones, until no space is left.
     for size in [block.len(), 4096, 512] {

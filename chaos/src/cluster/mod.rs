@@ -409,7 +409,8 @@ impl Cluster {
     /// The given error with the logs.
     pub fn explain<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<T> {
         // The last line of each log comes first, for a reader who sees only the start of the error.
-        let last = |node: &ClusterNode| format!("{}: {}\n", node.name, tail(&node.dir.join("log"), 1).trim_end());
+        let last =
+            |node: &ClusterNode| format!("{}: {}\n", node.name, tail(&node.dir.join("log"), 1).trim_end());
         let summary = || self.nodes.iter().map(last).collect::<String>();
         result.map_err(|err| anyhow::anyhow!("{err:#}\n{}{}", summary(), self.report()))
     }

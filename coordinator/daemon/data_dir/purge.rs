@@ -171,11 +171,15 @@ pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<DataDirError>) {
 /// another directory there.
 fn state_on_disk(entry: &Path, mut ticket: Ticket) -> Result<Ticket, DataDirError> {
     if ticket.moves.is_empty() {
+        let before = ticket.to_delete.clone();
         for place in &mut ticket.to_delete {
             (place.system, place.inode) =
                 persistent_identity(&place.path).unwrap_or((place.system, place.inode));
         }
-        write_ticket(entry, &ticket)?;
+        // Write only a change, because an incomplete entry must also be deleted from a full disk.
+        if ticket.to_delete != before {
+            write_ticket(entry, &ticket)?;
+        }
     }
     Ok(ticket)
 }

@@ -331,7 +331,11 @@ impl UnfinishedEntry {
             to_delete: vec![ToDelete { path: path.clone(), system, inode }],
             ..Ticket::default()
         };
-        write_ticket(&entry, &ticket)?;
+        if let Err(error) = write_ticket(&entry, &ticket) {
+            // Without a ticket, these empty folders would stay for ever.
+            let _ = rename::remove_empty(&path).and_then(|()| rename::remove_empty(&entry));
+            return Err(error);
+        }
         Ok(Self { entry, path, ticket, _held: held })
     }
 

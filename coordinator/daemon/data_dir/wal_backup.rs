@@ -87,7 +87,15 @@ pub fn save(
         copy(&paths.data_dir.join(CONTROL), &begun.path().join(CONTROL))?;
         write(&begun.entry().join(SUMMARY), text.as_bytes(), 0o600)
     };
-    copy_all().map_err(files("copying the WAL that a repair may discard into", begun.entry()))?;
+    if let Err(error) = copy_all() {
+        // Delete the incomplete copy at once, because it may have taken the last free space.
+        drop(begun);
+        purge::resume(quarantine);
+        let segments = names.iter().filter(|name| segment_number(name, size).is_some()).count();
+        let megabytes = (segments as u64 * size).div_ceil(1 << 20);
+        let error = io::Error::new(error.kind(), format!("{error}; the copy needs {megabytes} MB"));
+        return Err(files("copying the WAL that a repair may discard into", quarantine)(error));
+    }
     Ok(WalBackup { directory: begun.mark_complete(paths, None)? })
 }
 

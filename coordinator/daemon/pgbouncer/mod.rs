@@ -254,7 +254,8 @@ mod tests {
     #[test]
     fn a_status_from_before_a_start_does_not_pause_the_clients_again() {
         let lease = Some(LeaseStatus { epoch: Epoch(1), until: Moment::now() });
-        let old = NodeStatus { lease, ..NodeStatus::unknown("demo".to_owned(), NodeName::new("n1").unwrap()) };
+        let old =
+            NodeStatus { lease, ..NodeStatus::unknown("demo".to_owned(), NodeName::new("n1").unwrap()) };
         let with = |state, writable| {
             let mut status = old.clone();
             (status.postgres.state, status.postgres.writable) = (state, writable);

@@ -117,6 +117,13 @@ fn a_diverged_primary_is_rewound() {
         let quarantine = old.paths.beside(".quarantine");
         assert!(data_dir::save(&old.paths, &stopped, &quarantine, &control, Some(Lsn(0))).is_err());
         assert!(!quarantine.exists());
+        // Neither must an attempt that fails in the middle: here at a link to nothing.
+        let unreadable = old.paths.wal().join("00000009.history");
+        std::os::unix::fs::symlink("missing", &unreadable).unwrap();
+        let error = data_dir::save(&old.paths, &stopped, &quarantine, &control, None).unwrap_err();
+        assert_eq!(std::fs::read_dir(&quarantine).unwrap().count(), 0, "{error}");
+        assert!(error.to_string().contains(" MB"), "{error}");
+        crate::postgres::files::remove(&unreadable).unwrap();
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
         repair::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
