@@ -240,6 +240,14 @@ impl Instance {
         }
     }
 
+    /// Notes that a job has stopped the server. If a cycle has already seen that no process is left, it
+    /// keeps what that cycle has read: clients wait for the handover meanwhile.
+    pub fn note_stop(&mut self) {
+        if self.process != Some(ProcessState::Gone) {
+            self.note_end(true);
+        }
+    }
+
     /// Notes a failed job. It may have started a server that took writes and ended.
     pub fn note_failed_job(&mut self) {
         self.forget();

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use api::command::CommandReply;
-use coordinator::{ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, Task, Upstream};
+use coordinator::{
+    ReinitCheck, RequestReply, RequestedAction, SlotChange, Step, StopIntent, StopMode, Task, Upstream,
+};
 use dcs::{Lsn, Moment, StatusRecord, StoreError};
 use serde_json::json;
 
@@ -462,6 +464,9 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
             node.config.pending_check_at = Moment::default();
         }
         Ok(JobEffect::Promoted) => node.postgres.instance.set_upstream(None),
+        Ok(JobEffect::Stopped) if done.task == Task::Stop(StopMode::Handover) => {
+            node.postgres.instance.note_stop()
+        }
         Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
         Ok(JobEffect::DataReplaced) => {
             node.postgres.instance.note_end(true);

@@ -119,7 +119,9 @@ impl Node {
         let (process, paths) = (self.postgres.instance.process(), &self.config.settings.paths);
         if leads {
             let written = self.postgres.instance.last_position();
-            let stop = self.postgres.instance.down_since().map(|down| (down, true));
+            // After a clean stop, the WAL ends with the checkpoint in the control file.
+            let is_clean = process == ProcessState::Gone && control.state == ControlState::ShutDown;
+            let stop = self.postgres.instance.down_since().filter(|_| !is_clean).map(|down| (down, true));
             control.end = stop.and_then(|stop| self.postgres.wal_end.end(stop, process, paths, written));
         } else if process == ProcessState::Gone
             && !control.standby_signal

@@ -18,7 +18,7 @@ use std::time::Duration;
 use api::status::{NodeStatus, PostgresRole, PostgresState};
 use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::WatchedView;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -197,8 +197,28 @@ impl PgBouncers {
         }
     }
 
-    /// Runs as long as the daemon, with one task for each console. Changed settings start new tasks.
+    /// Runs as long as the daemon. As soon as there is a PgBouncer, the work moves to a thread of its own.
+    /// After a crash, the main thread is busy with the process table, and clients get errors until the pause.
     pub async fn run(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
+        let _ = self.state.subscribe().wait_for(|state| state.config.is_some()).await;
+        let (running, ended) = oneshot::channel::<()>();
+        let work = self.clone().follow_settings(seen.clone(), retries.clone());
+        let thread = std::thread::Builder::new().name("pgbouncer".to_owned()).spawn(move || {
+            let _running = running;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.map(|runtime| runtime.block_on(work))
+        });
+        // This ends only if the thread could not be started, or has failed.
+        let _ = ended.await;
+        drop(thread);
+        tracing::warn!(
+            "there is no thread for PgBouncer: after a crash, its clients are paused a little later"
+        );
+        self.follow_settings(seen, retries).await;
+    }
+
+    /// Runs one task for each console. Changed settings start new tasks.
+    async fn follow_settings(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
         let mut changes = self.state.subscribe();
         loop {
             let config = changes.borrow_and_update().config.clone();
