@@ -59,12 +59,13 @@ pub async fn configure(cluster: &Cluster, sections: &[Value], bouncers: &[&PgBou
     }
 }
 
-async fn switch_over(cluster: &Cluster) -> u16 {
+/// Returns the status and the text of the answer.
+async fn switch_over(cluster: &Cluster) -> (u16, String) {
     // With 412 no candidate was able to answer in time.
     let answered = until(TIMEOUT, "an answer of a candidate", async || {
         let (leader, _) = cluster.roles().await?;
         let answer = leader.send("POST", "/switchover", &json!({"leader": leader.name})).await?;
-        Ok((answer.status != 412).then_some(answer.status))
+        Ok((answer.status != 412).then_some((answer.status, answer.body)))
     });
     cluster.explain(answered.await).unwrap()
 }
@@ -81,7 +82,9 @@ async fn switchovers_and_restarts_fail_no_statement() {
     configure(&cluster, &[section], &[&one, &two]).await;
     let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[one.address, two.address]).await;
     for _ in 0..3 {
-        assert_eq!(switch_over(&cluster).await, 200);
+        let (status, text) = switch_over(&cluster).await;
+        assert_eq!(status, 200, "{text}");
+        assert!(text.contains(&format!("cannot lead the clients of PgBouncer at {missing}")), "{text}");
         clients.work().await;
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
@@ -147,7 +150,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     let clients = PooledClients::start(leader, &[bouncer.address]).await;
     let open = hold_open(&bouncer).await;
 
-    assert_eq!(switch_over(&cluster).await, 503);
+    assert_eq!(switch_over(&cluster).await.0, 503);
     clients.work().await;
     let refused = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
     assert!(refused.err.contains("were still open") || refused.err.contains("412"), "{refused:?}");
@@ -165,7 +168,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
     configure(&cluster, &[section], &[]).await;
     let reloaded = async || Ok((leader.log().matches("configuration reloaded").count() >= 2).then_some(()));
     until(TIMEOUT, "the new settings", reloaded).await.unwrap();
-    assert_eq!(switch_over(&cluster).await, 200);
+    assert_eq!(switch_over(&cluster).await.0, 200);
     clients.work().await;
     open.rows("commit", STATEMENT).await.unwrap_err();
     assert_eq!(clients.end(&cluster).await, Vec::<String>::new());
@@ -240,7 +243,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     let bouncer = PgBouncer::start(&cluster, 0, Some(&files[0]), "").await.unwrap();
     configure(&cluster, &sections, &[&bouncer]).await;
     let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[bouncer.address]).await;
-    assert_eq!(switch_over(&cluster).await, 200);
+    assert_eq!(switch_over(&cluster).await.0, 200);
     clients.work().await;
 
     let script = cluster.dir().join("pgbouncer/address.sh");
@@ -249,7 +252,7 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
     std::fs::write(&script, text).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     configure(&cluster, &[with("command", json!(format!("sh {}", script.display())))], &[&bouncer]).await;
-    assert_eq!(switch_over(&cluster).await, 200);
+    assert_eq!(switch_over(&cluster).await.0, 200);
     clients.work().await;
     assert_eq!(clients.end(&cluster).await, Vec::<String>::new());
 }

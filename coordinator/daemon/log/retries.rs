@@ -151,6 +151,14 @@ impl Retries {
         self.list().contains_key(what)
     }
 
+    /// Returns the work that fails now and begins with these words, with the causes. It does not wait
+    /// for a minute.
+    pub fn failing(&self, start: &str) -> Vec<(String, String)> {
+        let list = self.list();
+        let found = list.iter().filter(|(what, _)| what.starts_with(start));
+        found.map(|(what, failing)| (what.clone(), failing.cause.clone())).collect()
+    }
+
     fn list(&self) -> MutexGuard<'_, BTreeMap<String, FailingWork>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

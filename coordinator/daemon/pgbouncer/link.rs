@@ -38,6 +38,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s).
 const LOGIN_RETRY_SECONDS: &str = "0.1";
 
+/// The start of the names of this work in the list of [`Retries`].
+const SET_ADDRESS: &str = "lead the clients of PgBouncer";
+const PAUSE: &str = "pause each database of PgBouncer";
+
+/// Returns one line for each PgBouncer that this node cannot control now.
+pub fn warnings(retries: &Retries) -> Vec<String> {
+    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|start| retries.failing(start));
+    failing
+        .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
+        .collect()
+}
+
 /// One PgBouncer, and the commands that it has received.
 pub struct PgBouncerLink {
     config: PgBouncerConfig,
@@ -98,12 +110,12 @@ impl PgBouncerLink {
 
     /// The name of this work in the list of retries.
     fn address_name(&self) -> String {
-        format!("lead the clients of PgBouncer at {} to the primary", self.address)
+        format!("{SET_ADDRESS} at {} to the primary", self.address)
     }
 
     /// The name of a wrong database in the same list.
     fn pause_name(&self) -> String {
-        format!("pause each database of PgBouncer at {}", self.address)
+        format!("{PAUSE} at {}", self.address)
     }
 
     /// Follows the state of the local server until the settings change.

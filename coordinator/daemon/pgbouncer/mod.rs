@@ -27,6 +27,7 @@ use crate::settings::Settings;
 use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
 
+pub use link::warnings;
 pub use pause::OpenTransactions;
 
 /// What the local server is to the clients of the cluster.

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::lease::LeaseState;
+use crate::log::retries::Retries;
 use crate::node::failsafe::{PromiseRefusal, PromiseRequest, Promises};
 
 pub use approvals::RecordLocations;
@@ -51,6 +52,8 @@ pub struct CommandQueue {
     pub records: RecordLocations,
     /// Tests new settings before they are written.
     pub trial: Option<ConfigTrial>,
+    /// The work that fails on this node.
+    pub retries: Retries,
 }
 
 impl CommandQueue {
@@ -66,6 +69,7 @@ impl CommandQueue {
             records: self.records,
             quarantine_tasks: self.quarantine_tasks,
             trial: self.trial,
+            retries: self.retries,
         };
         let mut open = JoinSet::new();
         loop {
@@ -126,6 +130,7 @@ struct CommandRunner {
     records: RecordLocations,
     quarantine_tasks: mpsc::Sender<QuarantineTask>,
     trial: Option<ConfigTrial>,
+    retries: Retries,
 }
 
 impl CommandRunner {
@@ -155,7 +160,9 @@ impl CommandRunner {
             Err(error) => return unreachable_store(&error),
         };
         match command {
-            RestCommand::Handover(request) => self.hand_over(view, request).await,
+            RestCommand::Handover(request) => {
+                self.with_pgbouncer_warnings(self.hand_over(view, request).await)
+            }
             RestCommand::CancelSwitchover => self.cancel_switchover(view).await,
             RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
             RestCommand::PutConfig(document) => self.put_config(view, document).await,

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use api::command::{CommandReply, HandoverRequest};
+use api::command::{CommandReply, HandoverRequest, ReplyBody};
 use api::peer::PeerAnswer;
 use config::{ClusterConfig, NodeName, SynchronousMode};
 use coordinator::slots::{left_behind_text, missing_on_member};
 use dcs::{ClusterView, Failover, Member, Revision, StoreError};
 use tokio::task::JoinSet;
 
+use crate::pgbouncer;
 use crate::rest::CommandRunner;
 
 /// Timeout for the status of a member.
@@ -90,6 +91,15 @@ impl CommandRunner {
             return reply;
         }
         tokio::time::timeout_at(end, self.wait_for_smoke_test()).await.unwrap_or(reply)
+    }
+
+    /// Adds a line to a successful answer for each PgBouncer that this node cannot control. Its clients
+    /// may still go to the old primary.
+    pub(super) fn with_pgbouncer_warnings(&self, mut reply: CommandReply) -> CommandReply {
+        if let (200 | 202, ReplyBody::Text(text)) = (reply.code, &mut reply.body) {
+            text.extend(pgbouncer::warnings(&self.retries).iter().map(|warning| format!("\n{warning}")));
+        }
+        reply
     }
 
     /// Waits until the new leader has passed or failed its smoke test.

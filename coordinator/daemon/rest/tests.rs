@@ -92,8 +92,9 @@ impl RunnerFixture {
             records: records.clone(),
             quarantine_tasks: quarantine_tasks.clone(),
             trial: None,
+            retries: crate::log::retries::Retries::default(),
         };
-        let desk = CommandQueue {
+        let commands = CommandQueue {
             dcs: dcs.clone(),
             seen,
             status,
@@ -105,8 +106,9 @@ impl RunnerFixture {
             lease: held,
             records,
             trial: None,
+            retries: crate::log::retries::Retries::default(),
         };
-        tasks.spawn(desk.run());
+        tasks.spawn(commands.run());
         Self {
             memory,
             faults,

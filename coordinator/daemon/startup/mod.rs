@@ -193,7 +193,7 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
         known_timeline: saved_memory.memory().store.known.timeline,
     };
     let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
-        rest_parts.start(&mut source, &mut background)?;
+        rest_parts.start(&mut source, &mut background, &retries)?;
     let members = member_secret::SecretTask {
         dcs: dcs.clone(),
         seen: seen.clone(),
@@ -305,20 +305,25 @@ struct RestHandle {
 }
 
 impl RestParts<'_> {
-    fn start(self, source: &mut ConfigSource, background: &mut JoinSet<()>) -> anyhow::Result<RestHandle> {
+    fn start(
+        self,
+        source: &mut ConfigSource,
+        background: &mut JoinSet<()>,
+        retries: &Retries,
+    ) -> anyhow::Result<RestHandle> {
         let Self { node, dcs, seen, client, recollection, promises, lease, rest_port, paths, known_timeline } =
             self;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let unknown = NodeStatus { store: StoreStatus { known_timeline, ..unknown.store }, ..unknown };
         let (status, status_seen) = watch::channel(Arc::new(unknown));
-        let (to_desk, desk_inbox) = mpsc::channel(64);
+        let (to_commands, commands_inbox) = mpsc::channel(64);
         let (to_node, inbox) = mpsc::channel(64);
         let (to_quarantine_worker, quarantine_tasks) = mpsc::channel(8);
         let refresh = Arc::new(Notify::new());
         let inputs = ServerInputs {
             status: status_seen.clone(),
             seen: seen.clone(),
-            node: to_desk,
+            node: to_commands,
             refresh: Some(Arc::clone(&refresh)),
             recollection,
         };
@@ -332,12 +337,12 @@ impl RestParts<'_> {
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
         let serving = server.start(ended)?;
-        let desk = rest::CommandQueue {
+        let commands = rest::CommandQueue {
             dcs: dcs.clone(),
             seen: seen.clone(),
             status: status_seen,
             client: client.clone(),
-            inbox: desk_inbox,
+            inbox: commands_inbox,
             to_node,
             quarantine_tasks: to_quarantine_worker,
             promises: Arc::clone(promises),
@@ -347,8 +352,9 @@ impl RestParts<'_> {
                 quarantine: node.matriarch.quarantine_dir.clone(),
             },
             trial: Some(rest::ConfigTrial { source: Arc::new(source.without_server()) }),
+            retries: retries.clone(),
         };
-        background.spawn(desk.run());
+        background.spawn(commands.run());
         let quarantine_worker = QuarantineWorker::new(quarantine_tasks);
         Ok(RestHandle { status, inbox, quarantine_worker, refresh, end, serving })
     }
