@@ -37,7 +37,7 @@ pub enum RestCommand {
     PutConfig(Value),
     /// `POST /failsafe`, from a leader that cannot reach the store.
     Failsafe(Value),
-    /// `POST /matriarch/summons`, from a new leader: stop replicating from the old leader. This
+    /// `POST /matriarch/detach`, from a new leader: stop replicating from the old leader. This
     /// member may not know about the change yet.
     DetachRequest {
         /// The new leader.

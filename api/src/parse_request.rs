@@ -95,7 +95,7 @@ pub fn reinitialize(body: &RequestObject) -> RestCommand {
     }
 }
 
-/// Reads `POST /matriarch/summons`: `name` and `epoch` of the new leader.
+/// Reads `POST /matriarch/detach`: `name` and `epoch` of the new leader.
 ///
 /// # Errors
 /// The error reply for the client.

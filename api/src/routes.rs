@@ -309,7 +309,7 @@ pub static ROUTES: &[Route] = &[
     ),
     guarded(
         Method::POST,
-        "/matriarch/summons",
+        "/matriarch/detach",
         Endpoint::DetachRequest,
         &[200, 400, 411, 503],
         "A candidate that holds the lease asks a standby to stop replicating from the old leader (name, epoch), if the store does not show the new leader yet.",

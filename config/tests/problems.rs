@@ -333,7 +333,7 @@ fn a_parameter_that_weakens_a_promise_is_told() {
     let weak = "  parameters: {fsync: off, synchronous_commit: local}\n";
     let alone = said(&format!("{GOOD}{weak}"));
     assert!(alone.contains("postgresql.parameters.fsync is off: when a host crashes"), "{alone}");
-    assert!(!alone.contains("synchronous_commit"), "nobody waits for a standby anyway: {alone}");
+    assert!(!alone.contains("synchronous_commit"), "no commit waits for a standby: {alone}");
     let synchronous = said(&format!("{GOOD}{weak}bootstrap:\n  dcs:\n    synchronous_mode: true\n"));
     assert!(synchronous.contains("commits wait for no standby"), "{synchronous}");
 }

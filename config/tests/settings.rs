@@ -379,7 +379,7 @@ fn permanent_slots_are_read_as_patroni_reads_them() {
     assert_eq!(found.slots.permanent, wanted);
     let bad = ["Bad-Name", "elsewhere", "half", "text", "what"];
     let left: Vec<&str> = found.slots.ignored.iter().filter_map(|matcher| matcher.name.as_deref()).collect();
-    assert_eq!(left, bad, "they are dropped by nobody");
+    assert_eq!(left, bad, "they are not dropped");
     let named: Vec<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
     assert_eq!(named, bad.map(|name| format!("slots.{name}")));
     assert_eq!(ClusterConfig::wrong_values(&document).len(), bad.len(), "REST refuses them");

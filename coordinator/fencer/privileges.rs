@@ -35,7 +35,7 @@ pub fn request() -> Granted {
 /// Scans the process table once for an instance that does not exist. This loads the code and memory
 /// for later scans.
 fn warm_up() {
-    let nobody = DataDirIdentity::known(b"matriarch-rehearsal".to_vec(), "/nonexistent".into(), None);
+    let missing = DataDirIdentity::known(b"matriarch-rehearsal".to_vec(), "/nonexistent".into(), None);
     let sessions = std::iter::once(u32::MAX).collect();
-    let _ = ProcessScan::of(&nobody, DirectoryMatch::Identity, &sessions);
+    let _ = ProcessScan::of(&missing, DirectoryMatch::Identity, &sessions);
 }

@@ -418,7 +418,7 @@ fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
     let before = pipe.read().to_owned();
     fencer.extend(within(7, Duration::from_secs(902)));
     std::thread::park_timeout(Duration::from_millis(500));
-    assert_eq!(pipe.read(), before, "nobody pings for a frozen fencer");
+    assert_eq!(pipe.read(), before, "a frozen fencer sends no pings");
     kill_process(pid, Signal::CONT).unwrap();
     wait("the ping afterwards", || pipe.read().len() > before.len());
 

@@ -263,12 +263,12 @@ fn foreign_files_are_left_alone() {
     let host = GuardedHost::new(closed_port());
     let foreign = host.path("root").join(BIN).join("mv");
     fs::create_dir_all(foreign.parent().unwrap()).unwrap();
-    fs::write(&foreign, "somebody's").unwrap();
+    fs::write(&foreign, "foreign").unwrap();
     let done = host.guard(&["install", host.path("node.yml").to_str().unwrap()]);
     assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("nothing was changed"));
     assert!(!host.path("root").join(BIN).join("rm").exists());
     assert!(host.guard(&["remove"]).status.success());
-    assert_eq!(fs::read_to_string(&foreign).unwrap(), "somebody's");
+    assert_eq!(fs::read_to_string(&foreign).unwrap(), "foreign");
 }
 
 fn listing(below: &Path) -> Vec<PathBuf> {

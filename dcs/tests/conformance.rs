@@ -40,7 +40,7 @@ async fn one_of_many_wins(fixture: StoreFixture) {
             match dcs.acquire(&me, &session, claim).await.unwrap() {
                 AcquireResult::Won(..) => (true, me),
                 AcquireResult::HeldBy(holder) => (false, holder),
-                AcquireResult::Late => panic!("nobody has led before"),
+                AcquireResult::Late => panic!("there was no leader before"),
             }
         });
     }
@@ -93,7 +93,7 @@ async fn a_late_view_takes_no_lead(fixture: StoreFixture) {
     let seen = dcs.load().await.unwrap().claim.revision;
     let claim = |after, timeline| TimelineClaim { after, timeline: Timeline(timeline) };
     let AcquireResult::Won(first, _) = dcs.acquire(&me, &session, claim(seen, 2)).await.unwrap() else {
-        panic!("nobody has led before")
+        panic!("there was no leader before")
     };
     assert!(dcs.release(first).await.unwrap());
     let (other, you) = (fixture.node().await, name("n2"));
@@ -102,7 +102,7 @@ async fn a_late_view_takes_no_lead(fixture: StoreFixture) {
     let view = other.load().await.unwrap();
     assert_eq!((view.leader, view.claim.timeline), (None, Timeline(2)));
     let again = other.acquire(&you, &others, claim(view.claim.revision, 3)).await.unwrap();
-    let AcquireResult::Won(second, _) = again else { panic!("nobody has led since") };
+    let AcquireResult::Won(second, _) = again else { panic!("there was no leader since") };
     assert_eq!(other.load().await.unwrap().claim.timeline, Timeline(3));
     // The leader claims a second timeline. Its epoch does not change.
     let (epoch, after) = (second.epoch(), other.load().await.unwrap().claim.revision);
@@ -529,7 +529,7 @@ async fn changes_arrive(fixture: StoreFixture) {
         view(seen, |view| view.config.as_ref().is_some_and(|config| config.value.is_null()))
     };
     let seen = follower.sees("a configuration that is none", nonsense).await;
-    assert_eq!(seen.config, Some(json!({"ttl": 20})), "whoever restores it needs the last good one");
+    assert_eq!(seen.config, Some(json!({"ttl": 20})), "a restore needs the last good one");
 
     follower.seen.mark_unchanged();
     let before = follower.seen.borrow().reached;

@@ -166,7 +166,7 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
     let ok = |_: &RestCommand| CommandReply::json(200, json!({}));
     let said = cluster.stage.run(&["promote-cluster", "--force"]);
     assert!(said.code == 1 && said.err.contains("already in the required state"), "{said:?}");
-    assert_eq!(cluster.stage.run(&["demote-cluster", "--force"]).code, 2, "it does not say whom to follow");
+    assert_eq!(cluster.stage.run(&["demote-cluster", "--force"]).code, 2, "it names no server to follow");
     let said = cluster.stage.typed(&["demote-cluster", "--host", "db9"], "n\n");
     assert!(said.code == 1 && said.err.contains("Aborted cluster demotion: nothing was done"), "{said:?}");
 

@@ -82,7 +82,11 @@ fn the_allowlist_decides_by_address() {
     assert_eq!(from_loopback(&["127.0.0.0/8"], false).0, 202);
     assert_eq!(from_loopback(&["127.0.0.0/255.0.0.0"], false).0, 202);
     assert_eq!(from_loopback(&["localhost"], false).0, 202);
-    assert_eq!(from_loopback(&["no-such-host.invalid"], false), denied, "an unresolvable list admits nobody");
+    assert_eq!(
+        from_loopback(&["no-such-host.invalid"], false),
+        denied,
+        "an unresolvable list admits no client"
+    );
     let served = RestFixture::new(
         ServerSettings { allowlist: vec!["10.0.0.0/8".to_owned()], ..guarded() },
         primary(later()),
@@ -125,7 +129,7 @@ fn members_call_each_other_from_any_address() {
         served.call("POST", path, "", "").0
     };
     // The requests are accepted but fail: failsafe mode is off, and the body is empty.
-    for (path, answer) in [("/failsafe", 502), ("/matriarch/summons", 411)] {
+    for (path, answer) in [("/failsafe", 502), ("/matriarch/detach", 411)] {
         assert_eq!(call(settings(), path), answer, "{path}");
         assert_eq!(call(guarded(), path), 401, "{path}");
         let allowlist = vec!["10.0.0.0/8".to_owned()];

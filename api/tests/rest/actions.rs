@@ -98,7 +98,7 @@ fn restarts_and_the_like_reach_the_node() {
     assert_eq!(passes(served, "POST", "/reload", ""), RestCommand::Reload);
     assert_eq!(passes(served, "POST", "/matriarch/handover", ""), RestCommand::LeaveRunning);
     let detach_request = RestCommand::DetachRequest { leader: NodeName::new("b").unwrap(), epoch: Epoch(12) };
-    assert_eq!(passes(served, "POST", "/matriarch/summons", r#"{"name": "b", "epoch": 12}"#), detach_request);
+    assert_eq!(passes(served, "POST", "/matriarch/detach", r#"{"name": "b", "epoch": 12}"#), detach_request);
     for (body, force, from_leader) in [
         ("", false, false),
         (r#"{"force": "on"}"#, true, false),

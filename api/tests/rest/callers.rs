@@ -51,8 +51,8 @@ fn served(settings: ServerSettings, change: impl Fn(&mut ClusterView)) -> RestFi
     change(&mut view);
     served.seen.send_replace(WatchedView { view: Some(Arc::new(view)), ..WatchedView::default() });
     // The node accepts every request.
-    let (_, nobody) = tokio::sync::mpsc::channel(1);
-    let mut asked = std::mem::replace(&mut served.asked, nobody);
+    let (_, closed) = tokio::sync::mpsc::channel(1);
+    let mut asked = std::mem::replace(&mut served.asked, closed);
     std::thread::spawn(move || {
         while let Some(PendingCommand { answer, .. }) = asked.blocking_recv() {
             let _ = answer.send(CommandReply::text(200, "done"));

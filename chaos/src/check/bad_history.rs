@@ -39,7 +39,7 @@ pub fn valid_history() -> RunHistory {
             (0, vec![stretch("primary", 0, 4), stretch("silent", 4, 14), stretch("replica", 14, 30)]),
             (1, vec![stretch("replica", 0, 10), stretch("primary", 10, 30)]),
         ]),
-        lease: vec![stretch("n1", 0, 9), stretch("nobody", 9, 10), stretch("n2", 10, 30)],
+        lease: vec![stretch("n1", 0, 9), stretch("no leader", 9, 10), stretch("n2", 10, 30)],
         directories: (0..3).map(directory).collect(),
         tickets: Vec::new(),
         journal: journal(),

@@ -12,7 +12,7 @@ const INVARIANT: &str = "no role changes without a cause";
 pub fn judge(history: &RunHistory) -> CheckVerdict {
     // The effects of a fault may take two leases, a restart and a rejoin.
     let grace = (2 * history.schedule.ttl + 15) * 1_000_000;
-    let holders = history.lease.iter().filter(|stretch| stretch.what != "nobody").collect::<Vec<_>>();
+    let holders = history.lease.iter().filter(|stretch| stretch.what != "no leader").collect::<Vec<_>>();
     let pairs = holders.iter().zip(holders.iter().skip(1));
     let changes: Vec<_> = pairs.filter(|(one, next)| one.what != next.what).collect();
     let complaints =

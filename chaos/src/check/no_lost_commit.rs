@@ -50,7 +50,7 @@ pub fn lost(history: &RunHistory) -> Vec<&Insert> {
 }
 
 fn describe(insert: &Insert) -> String {
-    let node = insert.node.map_or_else(|| "somebody".to_owned(), name);
+    let node = insert.node.map_or_else(|| "an unknown node".to_owned(), name);
     format!("row {} was acknowledged by {node} at {} and is missing", insert.id, at(insert.when.to))
 }
 

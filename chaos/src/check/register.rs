@@ -54,7 +54,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
 }
 
 fn describe(change: &CompareAndSet) -> String {
-    let node = change.node.map_or_else(|| "somebody".to_owned(), name);
+    let node = change.node.map_or_else(|| "an unknown node".to_owned(), name);
     format!("{}→{} on {node}", change.old, change.new)
 }
 

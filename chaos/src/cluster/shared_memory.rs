@@ -178,11 +178,11 @@ mod tests {
         let mut made =
             SegmentFilter { users: BTreeSet::from([user]), since: UNIX_EPOCH, handles: BTreeSet::new() };
         let unused = |made: &SegmentFilter| made.unused_posix().iter().any(|path| path == segment.path());
-        assert!(!unused(&made), "it was made a moment ago, by whom is not known");
+        assert!(!unused(&made), "it was made a moment ago, by an unknown process");
         made.handles.insert(own);
         assert!(unused(&made), "a server of this cluster had it");
         made.handles.clear();
         segment.as_file().set_modified(SystemTime::now() - MIN_AGE * 2).unwrap();
-        assert!(unused(&made), "nobody has wanted it for long");
+        assert!(unused(&made), "it has been unused for long");
     }
 }

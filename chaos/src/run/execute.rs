@@ -276,7 +276,7 @@ async fn store_watch(
     loop {
         let looked = tokio::time::timeout(STORE_INTERVAL * 5, faulted.cluster.store.get(&name)).await;
         if let Ok(Ok(key)) = looked {
-            let holder = key.map_or_else(|| "nobody".to_owned(), |key| key.value);
+            let holder = key.map_or_else(|| "no leader".to_owned(), |key| key.value);
             let at = history_writer.now();
             observer::holder(notes, Some(&holder), at);
             if holder != last {

@@ -95,7 +95,7 @@ pub fn html(history: &RunHistory, verdicts: &[CheckVerdict]) -> String {
 /// The legend of the timeline.
 const KEY: &str = "<p class=\"key dim\"><span><i style=\"background:var(--p)\"></i>primary</span>\
     <span><i style=\"background:var(--r)\"></i>replica</span><span><i style=\"background:var(--other)\"></i>another state</span>\
-    <span><i style=\"background:var(--gone)\"></i>silent, or nobody</span><span><i style=\"background:var(--w)\"></i>writes \
+    <span><i style=\"background:var(--gone)\"></i>silent, or no leader</span><span><i style=\"background:var(--w)\"></i>writes \
     acknowledged</span><span><i style=\"background:var(--fault);opacity:.5\"></i>fault, or writes out</span></p>";
 
 /// True if no invariant was broken.
@@ -123,7 +123,7 @@ pub fn figures(history: &RunHistory) -> Vec<(&'static str, String)> {
         .map(|stretch| seconds(stretch.to - stretch.from))
         .collect();
     let longest = out.iter().copied().fold(0.0, f64::max);
-    let changes = history.lease.iter().filter(|stretch| stretch.what != "nobody").collect::<Vec<_>>();
+    let changes = history.lease.iter().filter(|stretch| stretch.what != "no leader").collect::<Vec<_>>();
     let changes =
         changes.iter().zip(changes.iter().skip(1)).filter(|(one, next)| one.what != next.what).count();
     vec![

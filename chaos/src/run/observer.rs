@@ -79,7 +79,7 @@ pub async fn watch(
 
 /// Records the holder of the leader key.
 pub fn holder(notes: &SharedObservations, holder: Option<&str>, at: u64) {
-    note(&mut notes.open().lease, holder.unwrap_or("nobody"), at);
+    note(&mut notes.open().lease, holder.unwrap_or("no leader"), at);
 }
 
 async fn role(rest: SocketAddr) -> String {

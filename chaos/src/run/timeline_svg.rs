@@ -159,7 +159,7 @@ fn holder_class(what: &str) -> &'static str {
         "n1" => "k0",
         "n2" => "k1",
         "n3" => "k2",
-        "nobody" => "gone",
+        "no leader" => "gone",
         _ => "other",
     }
 }

@@ -104,7 +104,7 @@ async fn the_fencer_kills_the_control_group_of_an_instance() {
     let left = chaos::cluster::process::working_within(&old.data());
     assert!(left.is_empty(), "{next} leads and of {} are left {left:?}", old.name);
     let ended = stranger.try_wait().unwrap().is_some();
-    assert_eq!(ended, group.is_some(), "who is in the group goes with it, and nobody else");
+    assert_eq!(ended, group.is_some(), "only the processes in the group end");
     let _over = (stranger.kill(), stranger.wait());
     old.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();

@@ -48,7 +48,7 @@ async fn starve(victims: fn(&ClusterNode) -> Vec<i32>) {
     wait_three_leases().await;
     let stops = starved.stops();
     drop(starved);
-    assert!(stops >= 5, "nobody starved: {stops}");
+    assert!(stops >= 5, "no daemon was starved: {stops}");
     cluster.wait_healthy(LONG).await.unwrap();
     cluster.explain(workload.wait_acks_after(Moment::now(), LONG).await).unwrap();
     println!("{stops} times; led at last by {}", cluster.roles().await.unwrap().0.name);

@@ -89,8 +89,8 @@ async fn each_fault_of_a_host_has_its_line() {
     let said = doctor(&alone.join("matriarch"), node).await;
     assert!(said.code == Some(1) && said.out.contains("install matriarch-fencer"), "{}", said.out);
 
-    let nobody = format!("{}:1", node.postgres.ip());
-    node.edit(&json!({"etcd3": {"hosts": [nobody]}})).unwrap();
+    let closed_port = format!("{}:1", node.postgres.ip());
+    node.edit(&json!({"etcd3": {"hosts": [closed_port]}})).unwrap();
     let said = doctor(&matriarch, node).await;
     assert!(said.code == Some(1) && said.out.contains("problem  etcd at "), "{}", said.out);
 }

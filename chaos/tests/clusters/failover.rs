@@ -90,7 +90,7 @@ async fn a_killed_postmaster_comes_back_in_place() {
     cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     admit(&cluster, &replicas).await.unwrap();
     let now = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(now.name, leader.name, "the leader restarts in place: nobody else is ahead");
+    assert_eq!(now.name, leader.name, "the leader restarts in place: no replica is ahead");
     assert_ne!(leader.postmaster().unwrap(), before);
     assert_eq!(leader.timeline().await.unwrap(), old);
     nothing_is_lost(&cluster, workload).await.unwrap();

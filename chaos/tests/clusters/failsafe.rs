@@ -379,7 +379,7 @@ async fn lose_quorum(settings: &Value) {
     let last = workload.last_ack().unwrap();
     println!("the last write was acknowledged {:?} after the quorum was lost", last.since(lost));
     assert!(last.since(lost) < cluster.ttl());
-    assert_eq!(workload.acked_since(last), 0, "nobody takes writes");
+    assert_eq!(workload.acked_since(last), 0, "no server takes writes");
     (0..2).for_each(|index| etcd.start_member(index).unwrap());
     etcd.wait_ready(LONG).await.unwrap();
     let next = cluster.wait_healthy(LONG).await.unwrap();

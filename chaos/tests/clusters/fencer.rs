@@ -250,7 +250,7 @@ async fn without_a_fencer_no_node_leads() {
 
 #[allow(
     clippy::disallowed_methods,
-    reason = "what somebody who removes a program does, in a throw-away cluster"
+    reason = "removes a program as an operator would, in a throw-away cluster"
 )]
 fn put(from: &std::path::Path, to: &std::path::Path) {
     std::fs::rename(from, to).unwrap();

@@ -67,7 +67,7 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
     let log = leader.log();
     let ended = ["demoting to read-only", "killed the instance", "every process of the instance was killed"];
     assert!(ended.iter().any(|words| log.contains(words)), "{log}");
-    assert_eq!(workload.last_ack(), Some(last), "nobody takes writes while the store is away");
+    assert_eq!(workload.last_ack(), Some(last), "no server takes writes while the store is away");
     cluster.store.thaw();
     let next = cluster.wait_healthy(LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
@@ -89,7 +89,7 @@ async fn an_overwritten_leader_key_stops_the_primary() {
     let (stopped, last) = (Moment::now(), workload.last_ack().unwrap());
     println!("the last write was acknowledged {:?} after the key changed", last.since(changed));
     tokio::time::sleep(cluster.ttl()).await;
-    assert_eq!(workload.acked_since(stopped), 0, "a foreign leader key, and somebody took writes");
+    assert_eq!(workload.acked_since(stopped), 0, "a foreign leader key, and a server took writes");
     assert!(cluster.leader().await.is_none());
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     let next = cluster.wait_healthy(LONG).await.unwrap();

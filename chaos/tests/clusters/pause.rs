@@ -97,7 +97,7 @@ async fn in_pause_a_dead_primary_stays_dead_until_the_pause_ends() {
         }
         Ok((promoted || leader.postmaster().is_some()).then_some(()))
     });
-    assert!(wrong.await.is_err(), "somebody acted in pause");
+    assert!(wrong.await.is_err(), "a daemon acted in pause");
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

@@ -143,7 +143,7 @@ async fn an_audit_that_was_changed_or_cut_is_found() {
     let told = verify().await;
     assert_eq!(told.code, Some(1), "{}", told.out);
     assert!(told.out.contains("lines are missing at the end"), "{}", told.out);
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), cut, "nobody repairs it");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), cut, "the file is not repaired");
     std::fs::write(&file, &whole).unwrap();
     let told = verify().await;
     assert_eq!(told.code, Some(0), "{}", told.out);
@@ -246,7 +246,7 @@ pub async fn look_into(cluster: &Cluster, node: &ClusterNode, entry: &str) -> an
 /// Deletes an entry with unique data. This needs two different people.
 pub async fn two_people_lose_it(cluster: &Cluster, node: &ClusterNode, entry: &str) -> anyhow::Result<()> {
     let folder = quarantine(node).join(entry);
-    let purge = ["quarantine", "purge", SCOPE, &node.name, entry, "--reason", "nobody misses them"];
+    let purge = ["quarantine", "purge", SCOPE, &node.name, entry, "--reason", "they are not needed"];
     let asked = cluster.matriarchctl_as(ALICE, &purge).await?;
     anyhow::ensure!(asked.code == Some(0) && asked.out.contains("waits for an approval"), "{asked:?}");
     let ticket = asked.out.split_whitespace().last().unwrap_or_default();

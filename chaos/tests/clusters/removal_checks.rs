@@ -255,7 +255,7 @@ async fn agreed_loss(cluster: &Cluster, node: &ClusterNode, leader: &ClusterNode
     anyhow::ensure!(told["unprotected"].is_null(), "{told}");
     // The node tries to rejoin every few seconds, and is still refused.
     let gone = until(Duration::from_secs(15), "its end", async || Ok((inode(node)? != old).then_some(())));
-    anyhow::ensure!(gone.await.is_err(), "it went although nobody asked for this node");
+    anyhow::ensure!(gone.await.is_err(), "it went without a request for this node");
     let goes = until(TIMEOUT, "a new copy that was asked for", async || {
         Ok((node.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
     });

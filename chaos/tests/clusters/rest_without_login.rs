@@ -40,7 +40,7 @@ async fn other_hosts_change_nothing_where_no_login_is_configured() {
         ("POST", "/restart", &json!({})),
         ("POST", "/reload", &json!({})),
         ("POST", "/switchover", &json!({"leader": leader.name})),
-        ("POST", "/matriarch/summons", &json!({"name": leader.name, "epoch": 99_999})),
+        ("POST", "/matriarch/detach", &json!({"name": leader.name, "epoch": 99_999})),
     ] {
         let refused = leader.send(method, path, body).await.unwrap();
         assert_eq!(refused.status, 403, "{method} {path}: {}", refused.body);

@@ -213,7 +213,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
         waits.map(|()| before)
     });
     let before = cluster.explain(waits).unwrap();
-    assert!(inserted.is_err(), "the commit was acknowledged by nobody");
+    assert!(inserted.is_err(), "the commit was confirmed without a standby");
     let again = until(TIMEOUT, "the server started again in place", async || {
         let other = leader.postmaster().is_some_and(|pid| Some(pid) != before);
         Ok((other && leader.cell("select not pg_is_in_recovery()").await? == "t").then_some(()))
@@ -311,7 +311,7 @@ async fn writes_after_a_deleted_leader_key_are_not_acknowledged_by_a_quorum() {
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     let deleted = Moment::now();
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    println!("somebody else led {:?} after the key was deleted", Moment::now().since(deleted));
+    println!("another member led {:?} after the key was deleted", Moment::now().since(deleted));
     leader.signal(Signal::CONT);
     nothing_is_lost(&cluster, workload).await.unwrap();
 }

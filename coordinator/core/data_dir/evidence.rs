@@ -116,7 +116,7 @@ pub enum PathKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDirUsage {
     /// Last time when no Postgres process was found. `None` if one was found or the check failed.
-    pub nobody_seen: Option<Moment>,
+    pub found_unused_at: Option<Moment>,
     /// True if `postmaster.pid` names a running process that may be Postgres.
     pub pid_file_alive: bool,
     /// True if this daemon holds the lock on the directory.

@@ -104,7 +104,7 @@ fn check_directory(evidence: &Evidence) -> Result<(), RemovalRefusal> {
 /// Proof 2: no Postgres process is left, and no other daemon uses the directory.
 fn check_unused(evidence: &Evidence) -> Result<(), RemovalRefusal> {
     let usage = &evidence.usage;
-    let Some(seen) = usage.nobody_seen else { return Err(RemovalRefusal::InUse) };
+    let Some(seen) = usage.found_unused_at else { return Err(RemovalRefusal::InUse) };
     check_age(evidence, seen, "the proof that Postgres has stopped")?;
     if usage.pid_file_alive {
         return Err(RemovalRefusal::PidFileAlive);

@@ -33,7 +33,7 @@ fn in_order() -> Evidence {
             unknown_names: vec![],
             quarantine_is_near: true,
         },
-        usage: DataDirUsage { nobody_seen: Some(seconds(99)), pid_file_alive: false, locked_by_us: true },
+        usage: DataDirUsage { found_unused_at: Some(seconds(99)), pid_file_alive: false, locked_by_us: true },
         leadership: Some(LeaderEvidence {
             me: name("n1"),
             leader: name("n2"),
@@ -139,9 +139,9 @@ fn the_directory_stays_if_one_check_fails() {
         ),
         (with(|e| e.directory.quarantine_is_near = false), RemovalRefusal::QuarantineElsewhere),
         (with(|e| e.directory.at = seconds(60)), RemovalRefusal::Stale("the look at the directory")),
-        (with(|e| e.usage.nobody_seen = None), RemovalRefusal::InUse),
+        (with(|e| e.usage.found_unused_at = None), RemovalRefusal::InUse),
         (
-            with(|e| e.usage.nobody_seen = Some(seconds(60))),
+            with(|e| e.usage.found_unused_at = Some(seconds(60))),
             RemovalRefusal::Stale("the proof that Postgres has stopped"),
         ),
         (with(|e| e.usage.pid_file_alive = true), RemovalRefusal::PidFileAlive),

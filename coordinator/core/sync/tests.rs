@@ -274,7 +274,7 @@ fn the_search_finds_changes_in_the_wrong_order() {
         ("a list counts before it is in force", |now| {
             next_change(&SyncSituation { settled: true, confirmed: now.wanted.clone(), ..now.clone() })
         }),
-        ("nobody has to be confirmed", |now| {
+        ("no standby has to be confirmed", |now| {
             next_change(&SyncSituation { confirmed: now.wanted.clone(), ..now.clone() })
         }),
         ("a quorum that is one too small", |now| match next_change(now) {

@@ -159,7 +159,7 @@ pub fn removal_permit(
 pub fn check_without_stopping(paths: &Paths, request: &RemovalRequest) -> Result<(), DataDirError> {
     let mut evidence = collect_evidence(paths, request, None, true);
     evidence.usage =
-        DataDirUsage { nobody_seen: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
+        DataDirUsage { found_unused_at: Some(evidence.now), pid_file_alive: false, locked_by_us: true };
     // The cluster-wide lock is only taken for the removal itself.
     evidence.cluster_lock = Some(judgement::ClusterLockState {
         holder: String::new(),
@@ -205,7 +205,7 @@ fn check(evidence: &Evidence) -> Result<(), DataDirError> {
 fn collect_evidence(
     paths: &Paths,
     request: &RemovalRequest,
-    nobody_seen: Option<Moment>,
+    found_unused_at: Option<Moment>,
     locked: bool,
 ) -> Evidence {
     let at = Moment::now();
@@ -231,7 +231,7 @@ fn collect_evidence(
     Evidence {
         now: Moment::now(),
         directory,
-        usage: DataDirUsage { nobody_seen, pid_file_alive, locked_by_us: locked },
+        usage: DataDirUsage { found_unused_at, pid_file_alive, locked_by_us: locked },
         leadership: request.leadership.clone(),
         copy: request.copy.clone(),
         cluster_lock: request.cluster_lock.as_ref().map(LockAttempt::evidence),

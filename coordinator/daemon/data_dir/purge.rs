@@ -452,7 +452,7 @@ mod tests {
             let again = removal_permit(&paths, request(&paths, &entry)).unwrap_err();
             assert!(matches!(again, DataDirError::Kept(PurgeObstacle::NotWhole)), "{again}");
             let busy = lock(&entry);
-            assert!(resume(&quarantine).0.is_empty(), "somebody is at it");
+            assert!(resume(&quarantine).0.is_empty(), "another task holds the lock");
             drop(busy.unwrap());
             assert_eq!(resume(&quarantine).0, std::slice::from_ref(&entry), "step {number}");
             assert!(!entry.exists() && moved_space(dir.path()) == 0, "step {number}");

@@ -134,7 +134,7 @@ impl Peers {
 
 /// The URL for the request to stop replicating, from the member's `api_url`.
 fn detach_url(api_url: &str) -> String {
-    format!("{}/matriarch/summons", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
+    format!("{}/matriarch/detach", api_url.trim_end_matches('/').trim_end_matches("/patroni"))
 }
 
 /// Returns true if the answer is from this member, because another member may now use its address.

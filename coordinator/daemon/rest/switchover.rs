@@ -468,7 +468,7 @@ mod tests {
         assert_eq!(says(&at(Some(("a", 7)), 61, false), None), failed);
         assert_eq!(says(&at(Some(("a", 70)), 70, false), None), failed);
         assert_eq!(says(&at(Some(("a", 7)), 61, true), None), None, "still pending");
-        assert_eq!(says(&at(None, 61, false), None), None, "nobody leads yet");
+        assert_eq!(says(&at(None, 61, false), None), None, "there is no leader yet");
         assert_eq!(says(&at(Some(("a", 7)), 55, false), None), None, "older than the request");
         assert_eq!(says(&at(Some(("b", 3)), 40, false), None), None, "an epoch before this one");
         let vacant = view(None, json!({}));

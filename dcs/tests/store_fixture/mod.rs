@@ -168,7 +168,7 @@ pub async fn won(dcs: &Dcs, me: &NodeName, session: &StoreSession) -> Leadership
     match dcs.acquire(me, session, TimelineClaim { after, ..TimelineClaim::default() }).await.unwrap() {
         AcquireResult::Won(leadership, _) => leadership,
         AcquireResult::HeldBy(other) => panic!("{other} holds the lead"),
-        AcquireResult::Late => panic!("somebody has led since"),
+        AcquireResult::Late => panic!("there was another leader since"),
     }
 }
 

@@ -326,7 +326,7 @@ mod tests {
         fs::write(begun.path().join("PG_VERSION"), "17").unwrap();
         let kind = || list::list(&quarantine).unwrap().first().map(|found| found.kind);
         assert_eq!(kind(), Some("copying"));
-        assert!(purge::resume(&quarantine).0.is_empty(), "somebody is at it");
+        assert!(purge::resume(&quarantine).0.is_empty(), "another task holds the lock");
         let entry = begun.entry().to_owned();
         drop(begun);
         assert_eq!(purge::resume(&quarantine).0, [entry]);

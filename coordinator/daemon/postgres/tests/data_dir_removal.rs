@@ -96,7 +96,7 @@ const TOLD: [FaultyRequest; 26] = [
     ("another directory when it was decided", 1, |r| r.identity_when_decided = Some((1, 1))),
     ("no directory when it was decided", 1, |r| r.identity_when_decided = None),
     ("a quarantine on another file system", 1, |r| r.quarantine = "/proc/quarantine".into()),
-    ("nobody is known to lead", 7, |r| r.leadership = None),
+    ("no leader is known", 7, |r| r.leadership = None),
     ("this node leads", 3, |r| lead(r).leader = lead(r).me.clone()),
     ("the leader is silent", 3, |r| lead(r).answer = None),
     ("the leader takes no writes", 3, |r| lead(r).answer.as_mut().unwrap().leads = false),
@@ -152,7 +152,7 @@ fn on_disk(node: &TestInstance, control: &ControlFile) {
         assert!(!node.paths.beside(".quarantine").exists(), "{what}: something was begun");
     };
     fs::write(data.join("photos"), "dear").unwrap();
-    missing("somebody else's file", 1, &node.paths);
+    missing("a file of another program", 1, &node.paths);
     fs::remove_file(data.join("photos")).unwrap();
     let set_aside = root.join("set-aside");
     for name in ["PG_VERSION", "global/pg_control"] {

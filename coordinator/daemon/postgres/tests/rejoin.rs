@@ -247,10 +247,11 @@ fn a_failed_rewind_leaves_its_mark() {
         let halted = start_stop::stop(&node.paths, &postmaster, ShutdownMode::Fast, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let saved_wal = wal_backup_before(&node, &control, control.checkpoint).await;
-        let nobody = bench.node("n2");
-        let error = repair::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&nobody, Lsn(7)))
-            .await
-            .unwrap_err();
+        let not_started = bench.node("n2");
+        let error =
+            repair::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&not_started, Lsn(7)))
+                .await
+                .unwrap_err();
         assert!(error.to_string().contains("pg_rewind failed"), "{error}");
         assert!(
             UnfinishedWork::Rewind

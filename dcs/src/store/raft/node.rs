@@ -306,9 +306,10 @@ impl RaftNode {
             RaftRequest::Members => {
                 // A member that is still joining does not know the others. The client must ask
                 // another one.
-                let nobody = || StoreError::Unreachable("this member does not know the store yet".to_owned());
+                let not_joined =
+                    || StoreError::Unreachable("this member does not know the store yet".to_owned());
                 let members = Some(self.members()).filter(|members| !members.is_empty());
-                let _ = reply.send(members.map(RaftReply::Members).ok_or_else(nobody));
+                let _ = reply.send(members.map(RaftReply::Members).ok_or_else(not_joined));
                 return;
             }
             RaftRequest::Introduce | RaftRequest::Watch { .. } => {
