@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use config::NodeName;
-use dcs::{ClusterView, Moment, Timeline};
+use dcs::{ClusterView, Moment};
 
 use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
-use crate::observation::{Observation, PeerReply};
+use crate::observation::{LeaderHistory, Observation, PeerReply};
 use crate::postgres::{DataDirState, ProcessState, RunningPostgres, Standby, Unfinished};
 use crate::reason::Reason;
 use crate::replica::history::HistoryComparison;
@@ -271,21 +271,18 @@ fn compare_with_leader(
     match history::compare_histories(running.timeline, replayed, false, &seen.storage.timelines.own, history)
     {
         HistoryComparison::Agrees => {
-            memory.replica.same_history = key;
+            (memory.replica.same_history, memory.replica.uncertain_since) = (key, None);
             None
         }
-        HistoryComparison::Diverged { .. }
-            if is_timeline_uncertain(seen, memory, running, history.timeline) =>
-        {
-            Some(
-                Decision::wait(seen, memory.clone(), Reason::Following(name.clone()))
-                    .wake_by(seen.now + NO_STREAM_TIMEOUT),
-            )
-        }
+        HistoryComparison::Diverged { .. } if is_timeline_uncertain(seen, memory, running, history) => Some(
+            Decision::wait(seen, memory.clone(), Reason::Following(name.clone()))
+                .wake_by(seen.now + NO_STREAM_TIMEOUT),
+        ),
         HistoryComparison::Diverged { fork } => {
             // Remember the result, because the files of a stopped standby show less than a running
             // server.
             memory.replica.diverged = Some((name.clone(), epoch, fork));
+            memory.replica.uncertain_since = None;
             let because = Reason::Diverged { fork, timeline: running.timeline };
             Some(stop(seen, memory.clone(), because, StopMode::Fast))
         }
@@ -299,12 +296,13 @@ fn is_timeline_uncertain(
     seen: &Observation,
     memory: &mut Memory,
     running: &RunningPostgres,
-    leaders: Timeline,
+    leader: &LeaderHistory,
 ) -> bool {
-    if running.timeline >= leaders {
+    if running.timeline >= leader.timeline {
         return false;
     }
-    let since = *memory.replica.not_streaming_since.get_or_insert(seen.now);
+    let begun = memory.replica.uncertain_since.filter(|(epoch, _)| *epoch == leader.epoch);
+    let (_, since) = *memory.replica.uncertain_since.insert(begun.unwrap_or((leader.epoch, seen.now)));
     seen.now.since(since) < NO_STREAM_TIMEOUT
 }
 
@@ -342,10 +340,9 @@ mod tests {
     use alloc::string::ToString;
 
     use config::ClusterConfig;
-    use dcs::{Epoch, Lsn, StatusRecord};
+    use dcs::{Epoch, Lsn, StatusRecord, Timeline};
 
     use super::*;
-    use crate::observation::LeaderHistory;
     use crate::sample::{self, NOW, name};
 
     /// The status has the old timeline, and a position that was read after the switch to the new one.
@@ -361,7 +358,10 @@ mod tests {
             switches: alloc::vec![(Timeline(1), Lsn(90))],
             settled: true,
         });
-        let first = decide(&seen, Memory::default(), &name("n1"));
+        let mut memory = Memory::default();
+        // It has had no stream since the old leader was lost.
+        memory.replica.not_streaming_since = Some(NOW - NO_STREAM_TIMEOUT);
+        let first = decide(&seen, memory, &name("n1"));
         assert_eq!(first.steps, []);
         seen.now = NOW + NO_STREAM_TIMEOUT;
         let later = decide(&seen, first.memory, &name("n1"));
