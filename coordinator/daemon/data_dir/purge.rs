@@ -156,15 +156,23 @@ pub fn resume(quarantine: &Path) -> (Vec<PathBuf>, Vec<DataDirError>) {
     let (mut gone, mut failed) = (Vec::new(), Vec::new());
     let Ok(entries) = fs::read_dir(quarantine) else { return (gone, failed) };
     for entry in entries.flatten().map(|entry| entry.path()) {
-        let Some(ticket) = read(&entry).filter(|ticket| !ticket.to_delete.is_empty()) else { continue };
-        // Another task that deletes this entry holds the lock.
-        let Some(_held) = lock(&entry) else { continue };
-        match state_on_disk(&entry, ticket).and_then(|ticket| finish(&entry, &ticket)) {
-            Ok(_) => gone.push(entry),
+        match resume_entry(&entry) {
+            Ok(true) => gone.push(entry),
+            Ok(false) => {}
             Err(error) => failed.push(error),
         }
     }
     (gone, failed)
+}
+
+/// Deletes an entry whose ticket marks it as incomplete. Returns false if it stays.
+pub(super) fn resume_entry(entry: &Path) -> Result<bool, DataDirError> {
+    let incomplete = || read(entry).filter(|ticket| !ticket.to_delete.is_empty());
+    // A task that fills or deletes this entry holds the lock.
+    let Some(_held) = incomplete().and_then(|_| lock(entry)) else { return Ok(false) };
+    // Read the ticket again, because that task may have completed the entry just before it ended.
+    let Some(ticket) = incomplete() else { return Ok(false) };
+    finish(entry, &state_on_disk(entry, ticket)?).map(|_| true)
 }
 
 /// If the entry was not complete, reads the inodes again: a snapshot driver may have created

@@ -89,8 +89,10 @@ pub fn save(
     };
     if let Err(error) = copy_all() {
         // Delete the incomplete copy at once, because it may have taken the last free space.
+        let entry = begun.entry().to_owned();
         drop(begun);
-        purge::resume(quarantine);
+        // If this fails too, the quarantine worker tries again.
+        let _ = purge::resume_entry(&entry);
         let segments = names.iter().filter(|name| segment_number(name, size).is_some()).count();
         let megabytes = (segments as u64 * size).div_ceil(1 << 20);
         let error = io::Error::new(error.kind(), format!("{error}; the copy needs {megabytes} MB"));
