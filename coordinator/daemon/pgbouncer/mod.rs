@@ -18,7 +18,7 @@ use std::time::Duration;
 use api::status::{NodeStatus, PostgresRole, PostgresState};
 use config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use dcs::WatchedView;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
@@ -105,6 +105,8 @@ impl PgBouncerState {
 
 /// The longest time that the start of a crashed primary waits for the pause of the PgBouncers.
 const CRASH_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest time that the main loop waits after a crash, so that the `PAUSE` is sent first.
+const SEND_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The PgBouncers in front of this cluster. Clones are the same.
 #[derive(Debug, Clone, Default)]
@@ -157,6 +159,13 @@ impl PgBouncers {
         });
     }
 
+    /// Gives the tasks for the consoles time to send their `PAUSE` after a crash. They share a thread with
+    /// the next cycle, which reads the process table. That takes long while the server's processes end.
+    pub async fn let_crash_pause_begin(&self) {
+        let mut unpaused = self.unpaused.subscribe();
+        let _ = tokio::time::timeout(SEND_TIMEOUT, unpaused.wait_for(BTreeSet::is_empty)).await;
+    }
+
     /// Waits until the clients are paused after a crash. A server in recovery refuses logins, and then
     /// PgBouncer disconnects the clients that are not paused.
     pub async fn wait_for_crash_pause(&self) {
@@ -198,28 +207,8 @@ impl PgBouncers {
         }
     }
 
-    /// Runs as long as the daemon. As soon as there is a PgBouncer, the work moves to a thread of its own.
-    /// After a crash, the main thread is busy with the process table, and clients get errors until the pause.
+    /// Runs as long as the daemon, with one task for each console. Changed settings start new tasks.
     pub async fn run(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
-        let _ = self.state.subscribe().wait_for(|state| state.config.is_some()).await;
-        let (running, ended) = oneshot::channel::<()>();
-        let work = self.clone().follow_settings(seen.clone(), retries.clone());
-        let thread = std::thread::Builder::new().name("pgbouncer".to_owned()).spawn(move || {
-            let _running = running;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.map(|runtime| runtime.block_on(work))
-        });
-        // This ends only if the thread could not be started, or has failed.
-        let _ = ended.await;
-        drop(thread);
-        tracing::warn!(
-            "there is no thread for PgBouncer: after a crash, its clients are paused a little later"
-        );
-        self.follow_settings(seen, retries).await;
-    }
-
-    /// Runs one task for each console. Changed settings start new tasks.
-    async fn follow_settings(self, seen: watch::Receiver<WatchedView>, retries: Retries) {
         let mut changes = self.state.subscribe();
         loop {
             let config = changes.borrow_and_update().config.clone();
