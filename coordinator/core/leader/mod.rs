@@ -1,13 +1,13 @@
 //! Decisions of the node that holds the leader lease: make its Postgres the primary, and keep it
 //! running.
 
+pub(crate) mod after_store_outage;
 pub(crate) mod crash;
 pub(crate) mod data_dir_missing;
 pub(crate) mod disk_full;
 pub(crate) mod handover;
 mod may_promote;
 pub(crate) mod promote;
-pub(crate) mod resume;
 pub(crate) mod stale_key;
 pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
@@ -112,7 +112,7 @@ fn run(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     }
     match (seen.postgres.process, &seen.postgres.running) {
         (ProcessState::Gone, _) if memory.intent == Some(StopIntent::Resume(epoch)) => {
-            resume::start_primary(seen, memory, epoch)
+            after_store_outage::start_primary(seen, memory, epoch)
         }
         (ProcessState::Gone, _) => crash::handle_stopped_server(seen, memory, epoch),
         (_, Some(running)) if running.standby.is_none() => run_as_primary(seen, memory, epoch, running),

@@ -9,7 +9,7 @@ use dcs::Epoch;
 
 use crate::decision::Decision;
 use crate::leader::may_promote::PromotionCheck;
-use crate::leader::{may_promote, resume};
+use crate::leader::{after_store_outage, may_promote};
 use crate::memory::{Memory, ReplacedSyncRecord, StopIntent};
 use crate::observation::Observation;
 use crate::obstacle::Obstacle;
@@ -72,7 +72,7 @@ pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) 
     let view = seen.view();
     let check = may_promote::check(seen, &memory, &view);
     if matches!(check, PromotionCheck::Allowed | PromotionCheck::AllowedAfter(_))
-        && let Some(decision) = resume::stop_standby(seen, &memory, epoch)
+        && let Some(decision) = after_store_outage::stop_standby(seen, &memory, epoch)
     {
         return decision;
     }

@@ -3,7 +3,7 @@
 
 use crate::decision::Decision;
 use crate::election::other_primary;
-use crate::leader::{handover, promote, resume, stale_key, standby_cluster, switchover, upkeep};
+use crate::leader::{after_store_outage, handover, promote, stale_key, standby_cluster, switchover, upkeep};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
 use crate::peers::{MAX_ANSWER_AGE, ask};
@@ -46,7 +46,7 @@ fn as_leader(seen: &Observation, mut memory: Memory) -> Decision {
     if let Some(StopIntent::Resume(epoch)) = memory.intent
         && seen.postgres.process == ProcessState::Gone
     {
-        return resume::start_primary(seen, memory, epoch);
+        return after_store_outage::start_primary(seen, memory, epoch);
     }
     if let (Some(held), Some(_)) =
         (seen.lease.filter(|_| standby_cluster::is_standby_leader(seen)), seen.standby())

@@ -14,7 +14,7 @@ use dcs::{Lsn, Timeline};
 
 use crate::data_dir::{free_space, list};
 use crate::jobs::JobContext;
-use crate::jobs::repair::{RewindError, failed};
+use crate::jobs::rewind::{RewindError, failed};
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
 use crate::postgres::controldata::DbState;

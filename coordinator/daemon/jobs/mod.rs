@@ -6,17 +6,17 @@ mod bootstrap;
 mod evidence;
 mod initdb_clone;
 pub mod point_in_time;
-mod primary_archive;
-mod promotion_archive;
 pub mod purge;
 pub(crate) mod quarantine_worker;
 mod reclone;
-pub(crate) mod repair;
+pub(crate) mod rewind;
+mod skip_restore_command;
 mod slots;
 mod start_stop;
+mod watch_archive_command;
 
 pub use evidence::record_in_store;
-pub use promotion_archive::SkippedArchive;
+pub use skip_restore_command::SkippedArchive;
 
 use std::sync::Arc;
 
@@ -145,8 +145,8 @@ async fn perform(task: &Task, context: &JobContext) -> anyhow::Result<JobEffect>
         Task::CopySlots { from, slots, upstream } => {
             slots::copy(context, from, slots, upstream.as_ref()).await
         }
-        Task::RecoverCrash => repair::recover_crash(context).await,
-        Task::Rewind { from } => repair::rewind(context, from).await,
+        Task::RecoverCrash => rewind::recover_crash(context).await,
+        Task::Rewind { from } => rewind::rewind(context, from).await,
         Task::Reclone { leader, entry: Some(entry), .. } => reclone::restore(context, leader, entry).await,
         Task::Reclone { removal_reason, leader, from, plain, entry: None } => {
             reclone::reclone(context, *removal_reason, leader, from, *plain).await

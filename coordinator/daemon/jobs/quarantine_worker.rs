@@ -169,7 +169,7 @@ impl QuarantineWorker {
                 self.archiving.spawn(async move {
                     (
                         archive::archive_backlog(&context, before).await,
-                        super::primary_archive::check(&context, filled).await,
+                        super::watch_archive_command::check(&context, filled).await,
                     )
                 });
             }

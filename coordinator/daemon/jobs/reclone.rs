@@ -17,7 +17,7 @@ use crate::jobs::initdb_clone::{
     with_cluster_lock,
 };
 use crate::jobs::purge::folder;
-use crate::jobs::{JobContext, JobEffect, archive, evidence, repair};
+use crate::jobs::{JobContext, JobEffect, archive, evidence, rewind};
 use crate::postgres::clone::CloneOptions;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::replication::TimelineHistory;
@@ -155,7 +155,7 @@ async fn exchange(
 pub(super) async fn minimum_position(context: &JobContext, leader: &NodeName) -> anyhow::Result<Lsn> {
     let paths = &context.settings.paths;
     let control = controldata::read(paths).await.context("reading the old control file")?;
-    let fork = repair::divergence_point(context, leader, control.timeline).await?;
+    let fork = rewind::divergence_point(context, leader, control.timeline).await?;
     let marked =
         UnfinishedWork::Rewind.read(paths)?.and_then(|mark| mark.minimum_lsn).map(Lsn).unwrap_or_default();
     Ok(control.min_recovery.max(control.checkpoint).max(marked).min(fork))

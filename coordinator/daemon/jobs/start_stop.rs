@@ -8,7 +8,7 @@ use coordinator::sync::standby_names;
 use coordinator::{StopMode, Upstream};
 use dcs::{Epoch, Timeline};
 
-use crate::jobs::{JobContext, JobEffect, archive, point_in_time, promotion_archive};
+use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
 use crate::os::operator_command;
 use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
@@ -277,7 +277,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     if context.has_promotion_failed {
         archive::reject_damaged_wal(context, postmaster).await?;
     }
-    let skipped = promotion_archive::skip_if_unneeded(context, above).await;
+    let skipped = skip_restore_command::skip_if_unneeded(context, above).await;
     prove_lease_and_arm_fencer(context, epoch).await?;
     let own = match session.status().await {
         Ok(server_status) => server_status.timeline,
@@ -297,7 +297,7 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
         .context("marking the timelines that are used already")?;
     let still_leader = || context.lease.leads_in(epoch);
     let promotion = promote::promote(&settings.paths, postmaster, session, PROMOTION_TIMEOUT, still_leader);
-    let promoted = promotion_archive::run_promotion(skipped, &settings.paths, promotion).await;
+    let promoted = skip_restore_command::run_promotion(skipped, &settings.paths, promotion).await;
     promote::release_timelines(&settings.paths).context("removing the marks of used timelines")?;
     promoted?;
     if !context.untested {

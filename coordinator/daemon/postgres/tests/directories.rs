@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::{LONG, TestInstance, install, working_in};
 use super::{TestDir, real};
 use crate::data_dir;
-use crate::jobs::repair;
+use crate::jobs::rewind;
 use crate::node::takeover;
 use crate::postgres::start_stop::{ShutdownMode, StartRole};
 use crate::postgres::{FoundProcesses, conf, controldata, initdb, process, start_check, start_stop};
@@ -44,7 +44,7 @@ fn no_file_decides_where_a_server_runs() {
         let quarantine = node.paths.beside(".quarantine");
         let saved_wal =
             data_dir::save(&node.paths, &stopped, &quarantine, &control, Some(control.redo)).unwrap();
-        repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         assert_eq!(fs::read(theirs.paths.data_dir.join("global/pg_control")).unwrap(), untouched);
     });
 }

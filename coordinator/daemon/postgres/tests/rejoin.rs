@@ -9,8 +9,8 @@ use super::{LONG, TestInstance, until};
 use super::{TestDir, real};
 use crate::data_dir;
 use crate::data_dir::WalBackup;
-use crate::jobs::repair;
-use crate::jobs::repair::RewindOptions;
+use crate::jobs::rewind;
+use crate::jobs::rewind::RewindOptions;
 use crate::postgres::controldata::{ControlFile, DbState};
 use crate::postgres::promote::promote;
 use crate::postgres::replication::{TimelineHistory, UpstreamChange};
@@ -126,7 +126,7 @@ fn a_diverged_primary_is_rewound() {
         crate::postgres::files::remove(&unreadable).unwrap();
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
-        repair::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         println!("crash recovery done after {:?}", Moment::now().since(began));
         let control = controldata::read(&old.paths).await.unwrap();
         let end = waldump::end_of_checkpoint(&old.paths, &control).await.unwrap();
@@ -141,7 +141,7 @@ fn a_diverged_primary_is_rewound() {
         let copied = std::fs::read_dir(saved_wal.directory().join("fork-wal/pg_wal")).unwrap().count();
         assert!(copied >= 3, "only {copied} files in the copy of the WAL");
         let rewinding = Moment::now();
-        repair::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, minimum_lsn)).await.unwrap();
+        rewind::run_pg_rewind(&old.paths, &stopped, &saved_wal, &order(&new, minimum_lsn)).await.unwrap();
         println!(
             "rewound in {:?}, {:?} after the crash",
             Moment::now().since(rewinding),
@@ -231,7 +231,7 @@ fn missing_wal_is_restored_for_a_rewind() {
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         let mut order = order(&new, control.checkpoint);
         order.restore_command = Some(restore);
-        repair::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
+        rewind::run_pg_rewind(&old.paths, &halted.proof, &saved_wal, &order).await.unwrap();
         old.follow(Some(&new));
         let (_postmaster, session) = old.start(StartRole::Standby).await;
         caught_up(&new_session, &session).await;
@@ -249,7 +249,7 @@ fn a_failed_rewind_leaves_its_mark() {
         let saved_wal = wal_backup_before(&node, &control, control.checkpoint).await;
         let not_started = bench.node("n2");
         let error =
-            repair::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&not_started, Lsn(7)))
+            rewind::run_pg_rewind(&node.paths, &halted.proof, &saved_wal, &order(&not_started, Lsn(7)))
                 .await
                 .unwrap_err();
         assert!(error.to_string().contains("pg_rewind failed"), "{error}");
@@ -278,7 +278,7 @@ fn a_pid_file_of_a_dead_postmaster_is_harmless() {
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let saved_wal = wal_backup_before(&node, &control, control.redo).await;
-        repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         node.start(StartRole::Primary).await;
         dead.wait().unwrap();
@@ -297,7 +297,7 @@ fn a_restored_backup_is_not_recovered_alone() {
         std::fs::write(node.paths.data_dir.join("backup_label"), "START WAL LOCATION: 0/1 (file x)\n")
             .unwrap();
         let error =
-            repair::run_crash_recovery(&node.paths, &halted.proof, &saved_wal, None, LONG).await.unwrap_err();
+            rewind::run_crash_recovery(&node.paths, &halted.proof, &saved_wal, None, LONG).await.unwrap_err();
         assert!(error.to_string().contains("backup_label"), "{error}");
         assert_eq!(controldata::read(&node.paths).await.unwrap(), control);
     });
@@ -398,7 +398,7 @@ fn crash_recovery_remembers_what_is_archived() {
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let saved_wal = wal_backup_before(&node, &control, control.redo).await;
-        repair::run_crash_recovery(&node.paths, &stopped, &saved_wal, Some(&command), LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, Some(&command), LONG).await.unwrap();
         assert!(first.exists() && !first.with_extension("ready").exists());
         let left = crate::jobs::archive::archive_ready(&node.paths, &command, None, || true).await;
         assert_eq!(left.unwrap(), Vec::<String>::new(), "no false alarm");
