@@ -10,7 +10,7 @@ use chaos::cluster::packages::{self, RequiredProgram};
 use chaos::cluster::setup;
 
 /// Programs that the tests do not install by themselves, because they change how a machine is used.
-const NEEDED: [&str; 5] = ["systemd-nspawn", "sudo", "sshd", "socat", "pg_createcluster"];
+const NEEDED: [&str; 6] = ["systemd-nspawn", "sudo", "sshd", "socat", "etcdctl", "pg_createcluster"];
 /// The Python of the distribution, which has the module `yaml`.
 const PYTHON: &str = "/usr/bin/python3";
 
@@ -21,7 +21,7 @@ async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
     let has_programs = NEEDED.iter().all(|program| packages::find(program).is_some());
     if !rustix::process::geteuid().is_root() || !has_yaml || !has_programs {
         return println!(
-            "skipped: it needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat and python3-yaml"
+            "skipped: it needs root, and Debian's systemd-container, dbus, sudo, openssh-server, socat, etcd-client and python3-yaml"
         );
     }
     let tools = setup::tools().await.unwrap();
