@@ -465,7 +465,7 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         }
         Ok(JobEffect::Promoted) => node.postgres.instance.set_upstream(None),
         Ok(JobEffect::Stopped) if done.task == Task::Stop(StopMode::Handover) => {
-            node.postgres.instance.note_stop()
+            node.postgres.instance.note_stop();
         }
         Ok(JobEffect::Stopped) => node.postgres.instance.note_end(true),
         Ok(JobEffect::DataReplaced) => {
