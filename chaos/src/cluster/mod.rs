@@ -324,7 +324,20 @@ impl Cluster {
             let ready = self.members_are_well(leader).await? && self.all_stream_from(leader).await?;
             Ok(ready.then_some(leader))
         });
-        self.explain(healthy.await)
+        let error = match healthy.await {
+            Ok(leader) => return Ok(leader),
+            Err(error) => error,
+        };
+        let states = join_all(self.nodes.iter().map(async |node| match node.get("/patroni").await {
+            Ok(answer) => {
+                let status = answer.json();
+                let fields = ["state", "role", "replication_state", "timeline", "xlog"];
+                let values = fields.iter().filter_map(|field| status.get(field)).map(Value::to_string);
+                format!("{}: {}", node.name, values.collect::<Vec<_>>().join(" "))
+            }
+            Err(_) => format!("{} does not answer", node.name),
+        }));
+        self.explain(Err(anyhow::anyhow!("{error:#} ({})", states.await.join("; "))))
     }
 
     async fn members_are_well(&self, leader: &ClusterNode) -> anyhow::Result<bool> {
@@ -422,10 +435,10 @@ impl Cluster {
         for node in &self.nodes {
             let ClusterNode { name, program, .. } = node;
             let (pid, postmaster) = (node.pid(), node.postmaster());
-            let lines = tail(&node.dir.join("log"), 25);
+            let (lines, server) = (tail(&node.dir.join("log"), 20), tail(&node.postgres_log(), 8));
             let _infallible = writeln!(
                 text,
-                "--- {name} ({program} {pid:?}, postmaster {postmaster:?}) ends with\n{lines}"
+                "--- {name} ({program} {pid:?}, postmaster {postmaster:?}) ends with\n{lines}\n{server}"
             );
         }
         text

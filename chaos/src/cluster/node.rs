@@ -99,6 +99,12 @@ impl ClusterNode {
         self.data.clone()
     }
 
+    /// The file to which Postgres logs under matriarch.
+    #[must_use]
+    pub fn postgres_log(&self) -> PathBuf {
+        self.data.with_extension("log")
+    }
+
     /// The coordinator's output. In a [`crate::SharedCluster`] cluster only the output since this test
     /// began.
     #[must_use]

@@ -137,7 +137,7 @@ async fn next_segment(primary: &ClusterNode) -> anyhow::Result<String> {
 
 /// The log of the node's daemon and of its Postgres.
 fn postgres_log(node: &ClusterNode) -> String {
-    let server = std::fs::read_to_string(node.dir.join("data.log")).unwrap_or_default();
+    let server = std::fs::read_to_string(node.postgres_log()).unwrap_or_default();
     node.log() + &server
 }
 
