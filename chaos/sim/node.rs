@@ -325,6 +325,7 @@ impl SimNode {
             is_checkpointer_idle: !self.checkpoints(),
             rejects_clients: self.server.commits.closed,
             settings_too_low: self.server.standby.insufficient,
+            stuck_before: self.server.standby.stuck_before,
         })
     }
 

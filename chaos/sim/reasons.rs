@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 20] = [
+pub const ELSEWHERE: [(&str, &str, &str); 21] = [
     (
         "FailsafeForgotten",
         "nodes that forget what they promised, as Patroni does, are in scripts only",
@@ -41,6 +41,7 @@ pub const ELSEWHERE: [(&str, &str, &str); 20] = [
     ),
     ("DataDeleted", "no directory is removed under a running server by chance", "data-vanished-leader-alone"),
     ("SettingsTooLow", "random scripts do not enlarge settings of the primary alone", "replica-insufficient"),
+    ("StuckBeforeTimeline", "simulated WAL has no segments", "replica-stuck-before-timeline"),
     ("CopySlots", "a world by chance has no logical slots", "slots-copy-fails"),
     ("RecoverBackup", "no backup is restored by chance", "backup-restored-by-hand"),
     ("RecoveryFailed", "no backup is restored by chance", "backup-restored-recovery-fails"),

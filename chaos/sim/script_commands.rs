@@ -148,6 +148,11 @@ impl World {
                 self.node(name).server.standby.insufficient = true;
                 self.wake(name);
             }
+            ("stuck-before", [timeline]) => {
+                let timeline = timeline.parse().map_err(|_| "not a timeline")?;
+                self.node(name).server.standby.stuck_before = Some(dcs::Timeline(timeline));
+                self.wake(name);
+            }
             ("foreign", []) => self.dir(name)?.system_id = SystemId(1),
             ("restart-as-standby", []) => self.node(name).server.start(false, None),
             ("promote-by-hand", []) => {

@@ -239,6 +239,8 @@ pub struct SimStandby {
     pub streaming: bool,
     /// True if replay is paused because the primary has larger settings.
     pub insufficient: bool,
+    /// The timeline whose first segment this standby lacks, until it is restarted.
+    pub stuck_before: Option<Timeline>,
     /// True if replication is stopped by a test.
     pub frozen: bool,
     /// When WAL in transit arrives.
@@ -355,7 +357,7 @@ impl SimServer {
         }
         self.process = ProcessState::Postmaster;
         self.commits.closed = false;
-        self.standby.insufficient = false;
+        (self.standby.insufficient, self.standby.stuck_before) = (false, None);
         self.commits.older_names.clear();
         self.primary = primary;
         self.crashed = None;

@@ -103,6 +103,7 @@ fn samples() -> Vec<Reason> {
         Reason::LoginRefusedOnStandby("password authentication failed for user \"postgres\"".into()),
         Reason::AskRelease,
         Reason::SettingsTooLow,
+        Reason::StuckBeforeTimeline(Timeline(2)),
         Reason::CopySlots(n1()),
         Reason::Follow(n1()),
         Reason::LeaderNotReady(n1()),

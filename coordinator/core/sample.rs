@@ -52,6 +52,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         standby_names: String::new(),
         rejects_clients: false,
         settings_too_low: false,
+        stuck_before: None,
         is_checkpointer_idle: true,
     };
     Observation {

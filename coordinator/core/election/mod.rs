@@ -112,7 +112,7 @@ fn compete_for_lease(seen: &Observation, mut memory: Memory, view: &ClusterView)
         let failed =
             memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_some();
         if obstacle == Obstacle::LowSettings && !failed {
-            return replica::restart_with_larger_limits(seen, &memory);
+            return replica::restart_standby(seen, &memory, Reason::SettingsTooLow);
         }
         return Decision::wait(seen, memory, Reason::NotEligible(obstacle));
     }

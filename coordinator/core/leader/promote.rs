@@ -67,7 +67,7 @@ pub fn promote(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision
 /// Promotes a standby under the lease, unless others may have acknowledged commits that it lacks.
 pub fn promote_if_allowed(seen: &Observation, mut memory: Memory, epoch: Epoch) -> Decision {
     if seen.postgres.running.as_ref().is_some_and(|running| running.settings_too_low) {
-        return replica::restart_with_larger_limits(seen, &memory);
+        return replica::restart_standby(seen, &memory, Reason::SettingsTooLow);
     }
     let view = seen.view();
     let check = may_promote::check(seen, &memory, &view);

@@ -266,6 +266,9 @@ pub enum Reason {
     AskRelease,
     /// Postgres paused the replay because its settings are lower than those of the primary.
     SettingsTooLow,
+    /// This standby asks for WAL that the leader does not have. It lacks the first segment of the leader's
+    /// timeline.
+    StuckBeforeTimeline(Timeline),
     /// Logical replication slots of the leader are missing on this standby.
     CopySlots(NodeName),
     /// Another node is the leader, and this node starts to replicate from it.

@@ -144,8 +144,8 @@ fn follow(
     if let Some(decision) = change_upstream(seen, &memory, name, &view, running) {
         return decision;
     }
-    let stuck = running.settings_too_low.then(|| handle_low_settings(seen, &memory)).flatten();
-    if let Some(decision) = stuck.or_else(|| copy_slots(seen, &memory, name, &view)) {
+    let restart = restart_if_stuck(seen, &memory, name, &view, running);
+    if let Some(decision) = restart.or_else(|| copy_slots(seen, &memory, name, &view)) {
         return decision;
     }
     let mut steps: Vec<Step> =
@@ -154,21 +154,34 @@ fn follow(
     Decision::act(seen, memory, Reason::Following(name.clone()), steps)
 }
 
-/// Replay is paused because the primary has larger settings than this standby (Postgres 14 and
-/// later). A restart applies the cluster's settings, which are as large (P241).
-fn handle_low_settings(seen: &Observation, memory: &Memory) -> Option<Decision> {
+/// Restarts a standby whose replay cannot go on otherwise. Either the primary has larger settings, and the
+/// restart applies those of the cluster (P241). Or the standby lacks the first segment of one of the
+/// leader's timelines, and the restart creates it.
+fn restart_if_stuck(
+    seen: &Observation,
+    memory: &Memory,
+    name: &NodeName,
+    view: &ClusterView,
+    running: &RunningPostgres,
+) -> Option<Decision> {
+    let because = if running.settings_too_low {
+        Reason::SettingsTooLow
+    } else {
+        let (timeline, leader) = (running.stuck_before?, history::leader_history(seen, view, name)?);
+        let mut timelines = leader.switches.iter().map(|(passed, _)| *passed).chain([leader.timeline]);
+        timelines.any(|of_leader| of_leader == timeline).then_some(Reason::StuckBeforeTimeline(timeline))?
+    };
     if memory.failure_in_backoff(seen.now, |task| matches!(task, Task::Restart { .. })).is_some() {
         return None;
     }
-    leave::before_stopping(seen, memory).or_else(|| Some(restart_with_larger_limits(seen, memory)))
+    leave::before_stopping(seen, memory).or_else(|| Some(restart_standby(seen, memory, because)))
 }
 
-/// Restarts a standby with settings as large as the primary's. With lower ones it cannot be
-/// promoted.
-pub fn restart_with_larger_limits(seen: &Observation, memory: &Memory) -> Decision {
+/// Restarts a standby with the same upstream, and with settings as large as the primary's.
+pub fn restart_standby(seen: &Observation, memory: &Memory, because: Reason) -> Decision {
     let standby = Some(seen.postgres.upstream.clone());
     let task = Task::Restart { request: None, standby, timeout: None, closed: false };
-    Decision::act(seen, memory.clone(), Reason::SettingsTooLow, [Step::Begin(task)])
+    Decision::act(seen, memory.clone(), because, [Step::Begin(task)])
 }
 
 /// Copies logical slots that the leader has and this standby lacks, because their consumers need

@@ -1,16 +1,16 @@
 //! Observes the local Postgres: its postmaster, the monitoring session, and the last status.
 
 pub(crate) mod data_dir;
+mod standby_position;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
-use tokio::task::JoinSet;
 
 use crate::instance::data_dir::DataDirReader;
+use crate::instance::standby_position::StandbyPosition;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::postgres::controldata::ControlFile;
@@ -18,7 +18,8 @@ use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
 use crate::postgres::progress::ReplayRate;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::status_query::ServerStatus;
-use crate::postgres::{controldata, process, replication, start_stop, status_query};
+use crate::postgres::timeline_switch::MissingSegment;
+use crate::postgres::{controldata, process, start_stop, status_query};
 use crate::settings::Settings;
 
 /// How often the server is checked without an event. REST requests trigger a new check if the last
@@ -107,13 +108,8 @@ struct WalProgress {
     replayed: (Moment, Lsn),
     /// Speed of the last recovery.
     rate: ReplayRate,
-    /// The highest timeline of this server so far.
-    timeline: Timeline,
-    /// The position for which the timeline was looked up in the WAL files.
-    timeline_found_at: Option<Lsn>,
-    timeline_search: JoinSet<(Lsn, io::Result<Option<Timeline>>)>,
-    /// The WAL files could not be read, so the standby may be on a later timeline than it reports.
-    is_timeline_unknown: bool,
+    /// Corrects what a standby reports.
+    position: StandbyPosition,
     /// The last two statuses had the same position.
     unchanged: bool,
 }
@@ -218,7 +214,7 @@ impl Instance {
         self.postmaster = Some(postmaster);
         self.process = Some(ProcessState::Postmaster);
         (self.session, self.status, self.control) = (None, None, None);
-        (self.wal.timeline, self.wal.timeline_found_at) = (Timeline::default(), None);
+        self.wal.position = StandbyPosition::default();
         (self.health.silent_since, self.health.misses) = (None, 0);
         self.known = None;
         self.wal.drained = false;
@@ -315,7 +311,7 @@ impl Instance {
 
     /// Returns true if this postmaster has answered before.
     pub fn has_answered(&self) -> bool {
-        self.wal.timeline > Timeline::default()
+        self.wal.position.timeline > Timeline::default()
     }
 
     /// Why the server refuses our login.
@@ -359,8 +355,13 @@ impl Instance {
 
     /// Returns true if a standby may have more WAL than it reports.
     pub fn may_have_more_wal(&self) -> bool {
-        (!self.wal.drained || self.wal.is_timeline_unknown)
+        (!self.wal.drained || self.wal.position.is_unknown)
             && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
+    }
+
+    /// Returns the segment without which this standby cannot go on to the next timeline.
+    pub fn missing_segment(&self) -> Option<MissingSegment> {
+        self.wal.position.missing_segment
     }
 
     /// When the standby last replayed more WAL.
@@ -453,47 +454,18 @@ impl Instance {
             return self.note_no_answer(now);
         }
         self.health.last_asked = now;
-        self.wal.unchanged = self.status.is_some() && self.wal.last_flush == server_status.position();
-        self.wal.last_flush = server_status.position();
         let streams =
             server_status.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+        self.wal.position.correct(&settings.paths.wal(), &mut server_status, streams).await;
+        self.wal.unchanged = self.status.is_some() && self.wal.last_flush == server_status.position();
+        self.wal.last_flush = server_status.position();
         self.wal.drained |= server_status.in_recovery && (server_status.quiet || streams);
         if server_status.standby.replayed > self.wal.replayed.1 {
             self.wal.replayed = (now, server_status.standby.replayed);
         }
-        // A standby without a stream reports the timeline of its last restart point, which may be
-        // too old for an election. Keep the highest known timeline.
-        server_status.timeline = server_status.timeline.max(self.wal.timeline);
-        self.wal.is_timeline_unknown = false;
-        if server_status.in_recovery && !streams {
-            self.find_timeline(settings, &mut server_status).await;
-        }
-        self.wal.timeline = server_status.timeline;
         self.status = Some((at, server_status));
         (self.health.silent_since, self.health.misses) = (None, 0);
         (self.ending.crashed, self.ending.down) = (None, None);
-    }
-
-    /// Corrects the timeline of a standby by its WAL files. With an old timeline, it would vote for a
-    /// member that lacks its commits.
-    async fn find_timeline(&mut self, settings: &Settings, status: &mut ServerStatus) {
-        let (wal, position, known) = (settings.paths.wal(), status.position(), status.timeline);
-        if self.wal.timeline_found_at == Some(position) {
-            return;
-        }
-        // A disk that hangs must not get one more thread in each cycle.
-        if self.wal.timeline_search.is_empty() {
-            self.wal
-                .timeline_search
-                .spawn_blocking(move || (position, replication::later_timeline(&wal, position, known)));
-        }
-        match tokio::time::timeout(QUERY_TIMEOUT, self.wal.timeline_search.join_next()).await {
-            Ok(Some(Ok((at, Ok(later))))) if at == position => {
-                status.timeline = status.timeline.max(later.unwrap_or_default());
-                self.wal.timeline_found_at = Some(position);
-            }
-            _ => self.wal.is_timeline_unknown = true,
-        }
     }
 
     /// The last time at which the server accepted a new connection, at most `now`.

@@ -59,6 +59,8 @@ pub struct JobContext {
     pub refusable: bool,
     /// What takes the place of the data directory during this restart.
     pub replacement: Option<Replacement>,
+    /// The WAL segment that a restart of this standby must create.
+    pub missing_segment: Option<crate::postgres::timeline_switch::MissingSegment>,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.

@@ -14,7 +14,7 @@ use crate::postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use crate::postgres::{
-    Postmaster, Stopped, conf, conninfo, controldata, hba_lockout, process, promote, run_blocking,
+    Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote, run_blocking,
     start_check, start_stop,
 };
 
@@ -432,7 +432,12 @@ pub async fn restart(
     }
     let stopped = shut_down_with(context, StopMode::Handover, ShutdownMode::ForRestart).await?;
     match standby {
-        Some(upstream) => start_standby_again(context, stopped, upstream.as_ref(), timeout).await,
+        Some(upstream) => {
+            // The standby starts in any case, because it can serve reads.
+            let created = create_missing_segment(context).await;
+            let effect = start_standby_again(context, stopped, upstream.as_ref(), timeout).await?;
+            created.context("the first WAL segment of the new timeline was not created").map(|()| effect)
+        }
         None if context.settings.cluster.pause => {
             let conf = context.settings.primary_conf();
             conf::write_async(&context.settings.paths, &conf).await?;
@@ -445,4 +450,12 @@ pub async fn restart(
             start_primary_from(context, stopped, epoch, timeout, closed).await
         }
     }
+}
+
+/// Creates the WAL segment without which this stopped standby cannot go on to the next timeline, if any.
+async fn create_missing_segment(context: &JobContext) -> anyhow::Result<()> {
+    let Some(missing) = context.missing_segment else { return Ok(()) };
+    let paths = context.settings.paths.clone();
+    let (_, reached) = controldata::read(&paths).await?.minimum_replay_end();
+    Ok(run_blocking(move || missing.create(&paths.wal(), files::mode_for(&paths.data_dir), reached)).await?)
 }

@@ -211,6 +211,7 @@ impl Node {
                 .memory
                 .last_failure(|task| matches!(task, Task::Promote { .. }))
                 .is_some(),
+            missing_segment: self.postgres.instance.missing_segment(),
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
             replacement: None,

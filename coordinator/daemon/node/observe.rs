@@ -32,6 +32,7 @@ impl Node {
         let mut postgres = self.observe_postgres();
         if let Some(running) = &mut postgres.running {
             running.settings_too_low = self.are_settings_too_low().await;
+            running.stuck_before = self.postgres.instance.missing_segment().map(|missing| missing.timeline);
         }
         let timeline = match (&postgres.running, &data) {
             (Some(running), _) => running.timeline,
@@ -365,6 +366,7 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
         is_checkpointer_idle: server_status.quiet,
         rejects_clients: server_status.closed,
         settings_too_low: false,
+        stuck_before: None,
     }
 }
 

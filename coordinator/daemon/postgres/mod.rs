@@ -20,6 +20,7 @@ pub mod slots;
 pub mod start_check;
 pub mod start_stop;
 pub mod status_query;
+pub mod timeline_switch;
 pub mod unfinished;
 pub mod waldump;
 
