@@ -170,6 +170,50 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
     cluster.explain(archived.await).unwrap();
 }
 
+/// The old leader does not archive WAL that the failover has dropped. If another program does, a standby
+/// replays it. The daemon notices this and rewinds that standby.
+#[tokio::test]
+async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
+    let spec = Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"maximum_lag_on_failover": 1 << 30}));
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let archive = shared(&cluster, "archive");
+    let (place, away) = (archive.display(), archive.join("away"));
+    let parameters = json!({
+        "archive_mode": "on",
+        "archive_command": format!("test ! -e {place}/away && cp %p {place}/new && mv {place}/new {place}/%f"),
+        "restore_command": format!("cp {place}/%f %p"),
+    });
+    for node in &cluster.nodes {
+        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
+        node.start().unwrap();
+    }
+    let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let [new, third] = cluster.others(old)[..] else { panic!("three nodes") };
+    old.sql("create table kept as select 1 as id").await.unwrap();
+    for standby in [new, third] {
+        cluster.wait_answer(standby, "select id from kept", "1", TIMEOUT).await.unwrap();
+    }
+    third.kill();
+    new.kill();
+    std::fs::write(&away, "").unwrap();
+    old.sql("update kept set id = 2").await.unwrap();
+    let name = old.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
+    old.kill();
+    let dropped = std::fs::read(old.data().join("pg_wal").join(&name)).unwrap();
+    new.start().unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    std::fs::remove_file(&away).unwrap();
+    old.start().unwrap();
+    cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
+    assert!(!archive.join(&name).exists());
+
+    std::fs::write(archive.join(&name), dropped).unwrap();
+    third.start().unwrap();
+    cluster.wait_log(third, "running pg_rewind", TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.wait_answer(third, "select id from kept", "1", TIMEOUT).await.unwrap();
+}
+
 /// The archive is away until the old leader, now a standby, would have removed the WAL that the
 /// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Observes the local Postgres: its postmaster, the monitoring session, and the last status.
 
 pub(crate) mod data_dir;
-mod standby_position;
+mod standby_timeline;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use coordinator::{ProcessState, Upstream};
 use dcs::{Lsn, Moment, Timeline};
 
 use crate::instance::data_dir::DataDirReader;
-use crate::instance::standby_position::StandbyPosition;
+use crate::instance::standby_timeline::StandbyTimeline;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
 use crate::postgres::controldata::ControlFile;
@@ -109,7 +109,7 @@ struct WalProgress {
     /// Speed of the last recovery.
     rate: ReplayRate,
     /// Corrects what a standby reports.
-    position: StandbyPosition,
+    timeline: StandbyTimeline,
     /// The last two statuses had the same position.
     unchanged: bool,
 }
@@ -214,7 +214,7 @@ impl Instance {
         self.postmaster = Some(postmaster);
         self.process = Some(ProcessState::Postmaster);
         (self.session, self.status, self.control) = (None, None, None);
-        self.wal.position = StandbyPosition::default();
+        self.wal.timeline = StandbyTimeline::default();
         (self.health.silent_since, self.health.misses) = (None, 0);
         self.known = None;
         self.wal.drained = false;
@@ -311,7 +311,7 @@ impl Instance {
 
     /// Returns true if this postmaster has answered before.
     pub fn has_answered(&self) -> bool {
-        self.wal.position.timeline > Timeline::default()
+        self.wal.timeline.highest > Timeline::default()
     }
 
     /// Why the server refuses our login.
@@ -355,13 +355,13 @@ impl Instance {
 
     /// Returns true if a standby may have more WAL than it reports.
     pub fn may_have_more_wal(&self) -> bool {
-        (!self.wal.drained || self.wal.position.is_unknown)
+        (!self.wal.drained || self.wal.timeline.is_unknown)
             && self.status.as_ref().is_some_and(|(_, server_status)| server_status.in_recovery)
     }
 
     /// Returns the segment without which this standby cannot go on to the next timeline.
     pub fn missing_segment(&self) -> Option<MissingSegment> {
-        self.wal.position.missing_segment
+        self.wal.timeline.missing_segment
     }
 
     /// When the standby last replayed more WAL.
@@ -454,9 +454,8 @@ impl Instance {
             return self.note_no_answer(now);
         }
         self.health.last_asked = now;
-        let streams =
-            server_status.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
-        self.wal.position.correct(&settings.paths.wal(), &mut server_status, streams).await;
+        self.wal.timeline.correct(&settings.paths.wal(), &mut server_status).await;
+        let streams = server_status.standby.is_streaming();
         self.wal.unchanged = self.status.is_some() && self.wal.last_flush == server_status.position();
         self.wal.last_flush = server_status.position();
         self.wal.drained |= server_status.in_recovery && (server_status.quiet || streams);

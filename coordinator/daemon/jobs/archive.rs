@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -141,7 +141,7 @@ pub async fn archive_backlog(context: &JobContext, before: ArchiveBacklog) -> (A
         retries.state(WHOLE, Some(what), "take a new base backup; the next start of the daemon forgets this");
     }
     let restore = setting(context, RESTORE).await;
-    match archive_ready(&paths, &command, restore.as_deref(), is_standby).await {
+    match archive_files(&paths, waiting.clone(), &command, restore.as_deref(), is_standby).await {
         Ok(left) if left.is_empty() => {
             if !waiting.is_empty() {
                 tracing::info!("archived what this server wrote as the leader: {}", waiting.join(", "));
@@ -180,27 +180,53 @@ async fn removed_unarchived(paths: &Paths, names: &[String]) -> Vec<String> {
     run_blocking(move || Ok(names.into_iter().filter(is_gone).collect())).await.unwrap_or_default()
 }
 
-/// Archives the remaining WAL of a stopped server before its data directory is replaced. Stops if
-/// the archive does not answer.
-pub async fn archive_before_replacement(context: &JobContext) {
-    let paths = &context.settings.paths;
-    let looked = paths.clone();
-    let waiting = run_blocking(move || unarchived(&looked)).await.unwrap_or_default();
-    if waiting.is_empty() {
-        return;
+/// Archives the remaining WAL of a stopped server before its data directory is repaired or replaced. Stops
+/// if the archive does not answer.
+///
+/// Segments past the end of their timeline are left out; the quarantine keeps them. As long as the archive
+/// lacks the first segment of the next timeline, a standby or a restore would replay them instead.
+///
+/// # Errors
+/// If `pg_wal` cannot be read or written.
+pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindError> {
+    let (paths, view) = (context.settings.paths.clone(), context.view.clone());
+    let wanted = run_blocking(move || {
+        let ends: Vec<_> = view.history.iter().flatten().map(|row| (row.timeline, row.lsn)).collect();
+        let is_wanted = |name: &String| !is_past_timeline_end(&paths.wal().join(name), &ends);
+        Ok(unarchived(&paths)?.into_iter().filter(is_wanted).collect::<Vec<_>>())
+    });
+    let names = wanted.await.map_err(failed("listing the segments to archive"))?;
+    if names.is_empty() {
+        return Ok(());
     }
-    let Some(command) = command(context).await else { return };
+    let Some(command) = command(context).await else { return Ok(()) };
     let restore = setting(context, RESTORE).await;
-    match archive_ready(paths, &command, restore.as_deref(), || true).await {
-        Ok(left) if left.is_empty() => {}
-        Ok(left) => tracing::warn!(
-            "the archive does not take {} files that only this server has, from {} on: it has a hole. The quarantine keeps them: archive them \
+    let left = archive_files(&context.settings.paths, names, &command, restore.as_deref(), || true).await?;
+    if let Some(first) = left.first() {
+        tracing::warn!(
+            "the archive does not take {} files that only this server has, from {first} on: it has a hole. The quarantine keeps them: archive them \
              from there, or take a new base backup",
-            left.len(),
-            left.first().map_or("", String::as_str)
-        ),
-        Err(error) => tracing::warn!("what only this server has cannot be archived: {error}"),
+            left.len()
+        );
     }
+    Ok(())
+}
+
+/// Like [`archive_before_repair`], but only logs an error. A damaged data directory must be replaceable.
+pub async fn archive_before_replacement(context: &JobContext) {
+    if let Err(error) = archive_before_repair(context).await {
+        tracing::warn!("what only this server has cannot be archived: {error}");
+    }
+}
+
+/// Returns true if this file is a WAL segment that does not lie wholly before the end of its timeline.
+fn is_past_timeline_end(file: &Path, ends: &[(Timeline, Lsn)]) -> bool {
+    let Ok(size) = fs::metadata(file).map(|found| found.len().max(1)) else { return false };
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    waldump::segment_number(&name, size).is_some_and(|number| {
+        ends.iter()
+            .any(|(timeline, end)| name.starts_with(&format!("{:08X}", timeline.0)) && number >= end.0 / size)
+    })
 }
 
 /// Archives the last checkpoint of a primary that becomes part of a standby cluster. Postgres does
@@ -403,18 +429,16 @@ pub fn unarchived(paths: &Paths) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Archives WAL that Postgres has not archived. A standby would not archive it, and a rewind would
-/// delete it (P237, B49). Stops if `may` returns false or the archive fails. Returns the remaining
+/// Archives these files of [`unarchived`]. A standby would not archive them, and a rewind would
+/// delete them (P237, B49). Stops if `may` returns false or the archive fails. Returns the remaining
 /// files.
-pub async fn archive_ready(
+pub async fn archive_files(
     paths: &Paths,
+    names: Vec<String>,
     archive_command: &str,
     restore_command: Option<&str>,
     may: impl Fn() -> bool,
 ) -> Result<Vec<String>, RewindError> {
-    let at = paths.clone();
-    let names =
-        run_blocking(move || unarchived(&at)).await.map_err(failed("listing the segments to archive"))?;
     let status = paths.wal().join("archive_status");
     let (mut left, mut failures) = (Vec::new(), 0);
     for name in names {
@@ -522,6 +546,7 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, place: &str) -> Progra
     }
     Program::new("/bin/sh").args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -540,11 +565,20 @@ mod tests {
         assert!(!restores("000000010000000000000004", 99));
         assert!(restores("00000002.history", 41));
     }
-}
 
-#[cfg(test)]
-mod archive_tests {
-    use super::*;
+    #[test]
+    fn only_segments_before_the_end_of_their_timeline_are_archived() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_past = |name: &str, end: u64| {
+            fs::File::create(dir.path().join(name)).unwrap().set_len(1 << 20).unwrap();
+            is_past_timeline_end(&dir.path().join(name), &[(Timeline(1), Lsn(end))])
+        };
+        assert!(!is_past("000000010000000000000003", 0x40_0000));
+        assert!(is_past("000000010000000000000003", 0x3f_fff8));
+        assert!(is_past("000000010000000000000004", 0x40_0000));
+        assert!(!is_past("000000020000000000000004", 0x40_0000));
+        assert!(!is_past("000000010000000000000004.partial", 0x40_0100));
+    }
 
     #[test]
     fn a_list_that_cannot_be_read_is_not_empty() {

@@ -13,7 +13,7 @@ use dcs::{Lsn, Timeline};
 use crate::data_dir;
 use crate::data_dir::snapshot::{SnapshotError, SnapshotSource};
 use crate::data_dir::{LockAttempt, WalBackup, snapshot};
-use crate::jobs::archive::{COMMAND_TIMEOUT, archive_ready, command_for_wal_file};
+use crate::jobs::archive::{COMMAND_TIMEOUT, command_for_wal_file};
 use crate::jobs::initdb_clone::{
     KILL_TIMEOUT, RECOVERY_TIMEOUT, address, permit_request, verify_leader, wait_for_cluster_lock,
     with_cluster_lock,
@@ -42,8 +42,8 @@ pub async fn recover_crash(context: &JobContext) -> anyhow::Result<JobEffect> {
     let snapshot = snapshot(context, &stopped, &saved_wal).await?;
     // The configuration may be that of a standby, or outdated.
     conf::write_async(&settings.paths, &settings.primary_conf()).await?;
-    let archive = archive::command(context).await;
-    run_crash_recovery(&settings.paths, &stopped, &saved_wal, archive.as_deref(), RECOVERY_TIMEOUT).await?;
+    archive::archive_before_repair(context).await?;
+    run_crash_recovery(&settings.paths, &stopped, &saved_wal, RECOVERY_TIMEOUT).await?;
     if let Some(entry) = snapshot {
         let paths = settings.paths.clone();
         run_blocking(move || data_dir::snapshot::note_crash_recovery(&entry, &paths)).await?;
@@ -102,11 +102,11 @@ async fn rewind_in(
         source: settings.remote(&host, port),
         options: settings.postgres.repair.rewind.clone(),
         restore_command: archive::setting(context, "restore_command").await,
-        archive_command: archive::command(context).await,
         version: settings.version,
         // The server must only pass the fork, because the leader does not have the WAL after it.
         minimum_lsn: fork,
     };
+    archive::archive_before_repair(context).await?;
     run_pg_rewind(&settings.paths, &stopped, &saved_wal, &order).await?;
     write_wal_record(&order.source).await;
     // The last server here was a primary. The next start must be a standby, even without matriarch.
@@ -215,15 +215,11 @@ pub async fn run_crash_recovery(
     paths: &Paths,
     stopped: &Stopped,
     _saved_wal: &WalBackup,
-    archive_command: Option<&str>,
     deadline: Duration,
 ) -> Result<(), RewindError> {
     check_permit(paths, stopped)?;
     if paths.data_dir.join("backup_label").exists() {
         return Err(RewindError::BackupLabel);
-    }
-    if let Some(command) = archive_command {
-        log_unarchived(&archive_ready(paths, command, None, || true).await?);
     }
     let prepare = paths.clone();
     run_blocking(move || {
@@ -260,8 +256,6 @@ pub struct RewindOptions {
     pub options: ToolArguments,
     /// `restore_command`, if it is set. It is used to fetch missing WAL (P233).
     pub restore_command: Option<String>,
-    /// `archive_command`, if archiving is on.
-    pub archive_command: Option<String>,
     /// Version of the local programs (`server_version_num`).
     pub version: u32,
     /// WAL position that this server must pass again before it votes or leads.
@@ -277,7 +271,7 @@ pub async fn run_pg_rewind(
     saved_wal: &WalBackup,
     order: &RewindOptions,
 ) -> Result<(), RewindError> {
-    prepare_rewind(paths, stopped, order).await?;
+    prepare_rewind(paths, stopped).await?;
     let (pgpass, source) = (paths.pgpass.clone(), order.source.clone());
     let written = run_blocking(move || write_pgpass(&pgpass, &[&source]))
         .await
@@ -344,29 +338,10 @@ pub async fn run_pg_rewind(
 
 /// Checks everything that can fail before the directory is marked, because a marked directory is
 /// not started.
-async fn prepare_rewind(paths: &Paths, stopped: &Stopped, order: &RewindOptions) -> Result<(), RewindError> {
+async fn prepare_rewind(paths: &Paths, stopped: &Stopped) -> Result<(), RewindError> {
     check_permit(paths, stopped)?;
     Program::new(paths.program("pg_rewind")).arg("--version").run(READ_TIMEOUT).await?;
-    match &order.archive_command {
-        Some(command) => {
-            let restore = order.restore_command.as_deref();
-            log_unarchived(&archive_ready(paths, command, restore, || true).await?);
-            Ok(())
-        }
-        None => Ok(()),
-    }
-}
-
-/// Logs WAL files that could not be archived. The rewind removes them, but the quarantine has a
-/// copy.
-fn log_unarchived(left: &[String]) {
-    if let Some(first) = left.first() {
-        tracing::warn!(
-            "the archive does not take {} files that only this server has, from {first} on: it has a hole. The copy of the log in the \
-             quarantine keeps them: archive them from there, or take a new base backup",
-            left.len()
-        );
-    }
+    Ok(())
 }
 
 async fn set_mark(paths: &Paths, mark: &UnfinishedMark) -> Result<(), RewindError> {

@@ -519,7 +519,9 @@ impl Node {
         .await;
         let output = end.ok().and_then(Result::ok).unwrap_or_default();
         let why = summary(&format!("Postgres's log says:\n{output}"));
-        if self.decisions.log_limit.allows_rarely("this standby receives nothing", now) {
+        // Another cause is logged at once. Positions and process IDs do not make it another one.
+        let cause: String = why.chars().filter(char::is_ascii_lowercase).collect();
+        if self.decisions.log_limit.allows_rarely(&format!("this standby receives nothing: {cause}"), now) {
             tracing::warn!("this standby has received nothing for {} s. {why}", now.since(since).as_secs());
         }
         let is_paused =
@@ -535,9 +537,7 @@ impl Node {
 
 /// The position of a standby that does not stream.
 fn position_without_stream(server_status: &ServerStatus) -> Option<Lsn> {
-    let streams =
-        server_status.standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
-    (server_status.in_recovery && !streams).then(|| server_status.position())
+    (server_status.in_recovery && !server_status.standby.is_streaming()).then(|| server_status.position())
 }
 
 #[cfg(test)]

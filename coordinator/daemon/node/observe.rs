@@ -323,11 +323,7 @@ fn running(at: Moment, server_status: &ServerStatus, commit: Option<&str>) -> Ru
     let standby = server_status.in_recovery.then(|| Standby {
         received: Some(server_status.standby.received).filter(|at| *at > Lsn(0)),
         replayed: server_status.standby.replayed,
-        streaming: server_status
-            .standby
-            .receiver
-            .as_ref()
-            .is_some_and(|receiver| receiver.status == "streaming"),
+        streaming: server_status.standby.is_streaming(),
         paused: server_status.standby.replay_paused,
     });
     RunningPostgres {

@@ -108,11 +108,37 @@ pub fn later_timeline(wal: &Path, position: Lsn, known: Timeline) -> io::Result<
             continue;
         }
         let begin = local_history(wal, timeline)?.and_then(|history| Some(history.last()?.at));
-        if begin.is_some_and(|begin| begin < position) {
+        if begin.is_some_and(|begin| begin < position) && has_entered(wal, known, timeline)? {
             newest = Some(timeline);
         }
     }
     Ok(newest)
+}
+
+/// Returns true if a standby that was on the timeline `known` has gone on to `timeline` at the right
+/// positions. It then has the first segment of each timeline between them.
+///
+/// Postgres asks for a timeline by position only. So the WAL receiver also shows the new timeline if the
+/// standby has gone past the switch on the old one.
+pub fn has_entered(wal: &Path, known: Timeline, timeline: Timeline) -> io::Result<bool> {
+    let Some(history) = local_history(wal, timeline)? else { return Ok(true) };
+    let mut switches: Vec<_> = history.iter().filter(|switch| switch.timeline >= known).collect();
+    for entry in fs::read_dir(wal)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let of_file = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
+        let Some(of_file) = of_file.filter(|of_file| *of_file > known && *of_file <= timeline) else {
+            continue;
+        };
+        let size = match entry.metadata() {
+            // A restart point has just recycled the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            found => found?.len().max(1),
+        };
+        let number = waldump::segment_number(&name, size);
+        switches.retain(|switch| of_file <= switch.timeline || number != Some(switch.at.0 / size));
+    }
+    Ok(switches.is_empty())
 }
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
@@ -300,7 +326,15 @@ mod tests {
         fs::write(wal.path().join("00000002.history"), "1\t0/300100\tno recovery target specified\n")
             .unwrap();
         assert_eq!(at(0x30_0200), None, "it has gone past the switch on the old timeline");
+        let has_entered = |timeline| has_entered(wal.path(), Timeline(1), Timeline(timeline)).unwrap();
+        add_segment(2, 5);
+        assert_eq!((at(0x50_0100), has_entered(2)), (None, false), "it has not read the switch");
         add_segment(2, 3);
         assert_eq!([0x30_0100, 0x30_0200, 0x40_0000, 0x40_0001].map(at), [None, Some(2), Some(2), None]);
+        assert_eq!((at(0x50_0100), has_entered(2)), (Some(2), true));
+        fs::write(wal.path().join("00000003.history"), "1\t0/300100\tx\n2\t0/500200\tx\n").unwrap();
+        assert!(!has_entered(3));
+        add_segment(3, 5);
+        assert!(has_entered(3));
     }
 }

@@ -54,6 +54,8 @@ pub struct StandbyStatus {
     pub received: Lsn,
     /// Standby: the position up to which WAL was replayed.
     pub replayed: Lsn,
+    /// Standby: the newest timeline in its control file. Replay may be on a later one already.
+    pub control_timeline: Timeline,
     /// Standby: commit time of the last replayed transaction, in seconds since 1970.
     pub replayed_at: Option<f64>,
     /// Standby: true if replay is paused.
@@ -64,6 +66,13 @@ pub struct StandbyStatus {
     pub restores: bool,
     /// PostgreSQL 17: true if a standby synchronises failover slots from its primary.
     pub syncs_slots: bool,
+}
+
+impl StandbyStatus {
+    /// Returns true if the WAL receiver streams.
+    pub fn is_streaming(&self) -> bool {
+        self.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming")
+    }
 }
 
 impl ServerStatus {
@@ -242,6 +251,7 @@ impl PostgresSession {
             standby: StandbyStatus {
                 received: lsn("received")?,
                 replayed: lsn("replayed")?,
+                control_timeline: replayed,
                 replayed_at: row.try_get("replayed_at").map_err(|_| QueryError::Answer("replayed_at"))?,
                 replay_paused: flag("replay_paused")?,
                 receiver,

@@ -1,8 +1,8 @@
 //! Helps a standby that cannot go on to the leader's new timeline.
 //!
 //! Such a standby has replayed everything up to the switch. But it asks the leader for a later position,
-//! and logs `requested starting point ... is ahead of the WAL flush position` again and again. It also
-//! reports that position as received. Seen with Postgres 15.18; a restart alone does not help.
+//! and logs `requested starting point ... is ahead of the WAL flush position` again and again.
+//! Seen with Postgres 15.18; a restart alone does not help.
 //!
 //! It lacks the first segment of the new timeline. This module creates it in the same way as a promotion
 //! does: the segment of the old timeline up to the switch, and zeros after it.
@@ -34,7 +34,9 @@ pub struct MissingSegment {
 
 /// Returns true if [`find`] is worth a look at the disk. A request for WAL always begins at a segment.
 pub fn may_be_stuck(standby: &StandbyStatus) -> bool {
-    standby.received > standby.replayed && standby.received.0 % MIN_SEGMENT_SIZE == 0 && !standby.replay_paused
+    standby.received > standby.replayed
+        && standby.received.0 % MIN_SEGMENT_SIZE == 0
+        && !standby.replay_paused
 }
 
 /// Returns the first segment of the newest timeline that begins exactly at `replayed`, if this WAL directory
@@ -97,7 +99,8 @@ mod tests {
     fn wal() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(OLD), vec![7; 1 << 20]).unwrap();
-        fs::write(dir.path().join("00000002.history"), "1\t0/400100\tno recovery target specified\n").unwrap();
+        fs::write(dir.path().join("00000002.history"), "1\t0/400100\tno recovery target specified\n")
+            .unwrap();
         dir
     }
 

@@ -44,7 +44,7 @@ fn no_file_decides_where_a_server_runs() {
         let quarantine = node.paths.beside(".quarantine");
         let saved_wal =
             data_dir::save(&node.paths, &stopped, &quarantine, &control, Some(control.redo)).unwrap();
-        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         assert_eq!(fs::read(theirs.paths.data_dir.join("global/pg_control")).unwrap(), untouched);
     });
 }

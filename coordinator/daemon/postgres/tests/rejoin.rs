@@ -49,7 +49,6 @@ fn order(leader: &TestInstance, minimum_lsn: Lsn) -> RewindOptions {
         source: leader.target(),
         options: config::ToolArguments::default(),
         restore_command: None,
-        archive_command: None,
         version: 150_000,
         minimum_lsn,
     }
@@ -126,7 +125,7 @@ fn a_diverged_primary_is_rewound() {
         crate::postgres::files::remove(&unreadable).unwrap();
         let saved_wal = wal_backup_before(&old, &control, fork).await;
         assert!(saved_wal.directory().join("fork-wal/global/pg_control").exists());
-        rewind::run_crash_recovery(&old.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&old.paths, &stopped, &saved_wal, LONG).await.unwrap();
         println!("crash recovery done after {:?}", Moment::now().since(began));
         let control = controldata::read(&old.paths).await.unwrap();
         let end = waldump::end_of_checkpoint(&old.paths, &control).await.unwrap();
@@ -278,7 +277,7 @@ fn a_pid_file_of_a_dead_postmaster_is_harmless() {
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let saved_wal = wal_backup_before(&node, &control, control.redo).await;
-        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, None, LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         std::fs::write(node.paths.pid_file(), &stale).unwrap();
         node.start(StartRole::Primary).await;
         dead.wait().unwrap();
@@ -297,7 +296,7 @@ fn a_restored_backup_is_not_recovered_alone() {
         std::fs::write(node.paths.data_dir.join("backup_label"), "START WAL LOCATION: 0/1 (file x)\n")
             .unwrap();
         let error =
-            rewind::run_crash_recovery(&node.paths, &halted.proof, &saved_wal, None, LONG).await.unwrap_err();
+            rewind::run_crash_recovery(&node.paths, &halted.proof, &saved_wal, LONG).await.unwrap_err();
         assert!(error.to_string().contains("backup_label"), "{error}");
         assert_eq!(controldata::read(&node.paths).await.unwrap(), control);
     });
@@ -347,6 +346,12 @@ fn the_end_of_a_crashed_log_is_found() {
     });
 }
 
+/// Archives all files that wait for it. Returns those that the command has refused.
+async fn archive_all(node: &TestInstance, command: &str) -> Result<Vec<String>, rewind::RewindError> {
+    let names = crate::jobs::archive::unarchived(&node.paths).unwrap();
+    crate::jobs::archive::archive_files(&node.paths, names, command, None, || true).await
+}
+
 /// P237: WAL that Postgres has not archived is archived before a rewind can remove it.
 #[test]
 fn ready_segments_are_archived_first() {
@@ -365,9 +370,9 @@ fn ready_segments_are_archived_first() {
         let archive = bench.path("archive");
         std::fs::create_dir(&archive).unwrap();
         let command = format!("cp %p {}/%f", archive.display());
-        let away = crate::jobs::archive::archive_ready(&node.paths, "false", None, || true).await.unwrap();
+        let away = archive_all(&node, "false").await.unwrap();
         assert_eq!(away.first().map(String::as_str), Some("000000010000000000000001"));
-        let left = crate::jobs::archive::archive_ready(&node.paths, &command, None, || true).await;
+        let left = archive_all(&node, &command).await;
         assert!(left.unwrap().is_empty());
         let status = node.paths.data_dir.join("pg_wal/archive_status/000000010000000000000001");
         assert!(archive.join("000000010000000000000001").exists());
@@ -398,9 +403,9 @@ fn crash_recovery_remembers_what_is_archived() {
         let stopped = process::kill_all(&node.paths, LONG).await.unwrap();
         let control = controldata::read(&node.paths).await.unwrap();
         let saved_wal = wal_backup_before(&node, &control, control.redo).await;
-        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, Some(&command), LONG).await.unwrap();
+        rewind::run_crash_recovery(&node.paths, &stopped, &saved_wal, LONG).await.unwrap();
         assert!(first.exists() && !first.with_extension("ready").exists());
-        let left = crate::jobs::archive::archive_ready(&node.paths, &command, None, || true).await;
+        let left = archive_all(&node, &command).await;
         assert_eq!(left.unwrap(), Vec::<String>::new(), "no false alarm");
     });
 }
