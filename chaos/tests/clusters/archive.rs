@@ -1,5 +1,6 @@
 //! How a broken or incomplete WAL archive affects failovers and switchovers.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
@@ -170,29 +171,62 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
     cluster.explain(archived.await).unwrap();
 }
 
-/// The old leader does not archive WAL that the failover has dropped. If another program does, a standby
-/// replays it. The daemon notices this and rewinds that standby.
-#[tokio::test]
-async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
+/// Starts three nodes with an archive, which fails while its file `away` exists. All have the row 1 in `kept`.
+async fn three_nodes_with_archive() -> (Cluster, PathBuf) {
     let spec = Spec::new(HaProgram::Matriarch, 3).dcs(&json!({"maximum_lag_on_failover": 1 << 30}));
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let archive = shared(&cluster, "archive");
-    let (place, away) = (archive.display(), archive.join("away"));
+    let place = archive.display();
     let parameters = json!({
         "archive_mode": "on",
-        "archive_command": format!("test ! -e {place}/away && cp %p {place}/new && mv {place}/new {place}/%f"),
+        "archive_command": format!("test ! -e {place}/away && cp %p {place}/$$ && mv {place}/$$ {place}/%f"),
         "restore_command": format!("cp {place}/%f %p"),
+        // A standby that writes a page also notes its position in the control file.
+        "bgwriter_lru_maxpages": "0",
     });
     for node in &cluster.nodes {
         node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
         node.start().unwrap();
     }
-    let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let [new, third] = cluster.others(old)[..] else { panic!("three nodes") };
-    old.sql("create table kept as select 1 as id").await.unwrap();
-    for standby in [new, third] {
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    leader.sql("create table kept as select 1 as id").await.unwrap();
+    for standby in cluster.others(leader) {
         cluster.wait_answer(standby, "select id from kept", "1", TIMEOUT).await.unwrap();
     }
+    (cluster, archive)
+}
+
+/// A standby that was ahead of the new leader comes back after a crash. Its control file does not show that,
+/// and the archive has the new timeline.
+#[tokio::test]
+async fn a_crashed_standby_with_wal_past_the_switch_is_rewound() {
+    let (cluster, archive) = three_nodes_with_archive().await;
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let [new, ahead] = standbys[..] else { panic!("three nodes") };
+    new.kill();
+    old.sql("update kept set id = 2").await.unwrap();
+    cluster.wait_answer(ahead, "select id from kept", "2", TIMEOUT).await.unwrap();
+    ahead.kill();
+    old.kill();
+    new.start().unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    let history = archive.join("00000002.history");
+    until(TIMEOUT, "the new timeline in the archive", async || Ok(history.exists().then_some(())))
+        .await
+        .unwrap();
+    new.sql("insert into kept select generate_series(3, 1000)").await.unwrap();
+    ahead.start().unwrap();
+    cluster.wait_answer(ahead, "select min(id), max(id) from kept", "1,1000", TIMEOUT).await.unwrap();
+}
+
+/// The old leader does not archive WAL that the failover has dropped. If another program does, a standby
+/// replays it. The daemon notices this and rewinds that standby.
+#[tokio::test]
+async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
+    let (cluster, archive) = three_nodes_with_archive().await;
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let [new, third] = standbys[..] else { panic!("three nodes") };
+    let away = archive.join("away");
     third.kill();
     new.kill();
     std::fs::write(&away, "").unwrap();

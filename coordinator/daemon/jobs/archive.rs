@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -14,6 +14,7 @@ use dcs::{Lsn, Timeline};
 
 use crate::data_dir::{free_space, list};
 use crate::jobs::JobContext;
+use crate::jobs::dropped_wal::DroppedWal;
 use crate::jobs::rewind::{RewindError, failed};
 use crate::os::program::Program;
 use crate::postgres::conf::Conf;
@@ -101,12 +102,12 @@ pub type ArchiveBacklog = Vec<String>;
 /// Archives WAL that this server wrote as primary, now that it is a standby. Postgres does not do
 /// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
 /// true if the archive has just taken the last one.
-pub async fn archive_backlog(context: &JobContext, before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
+pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
     let retries = &context.retries;
     let paths = context.settings.paths.clone();
     let (looked, of) = (paths.clone(), paths.clone());
     let is_standby = move || of.standby_signal().exists();
-    let waiting = match run_blocking(move || unarchived(&looked)).await {
+    let mut waiting = match run_blocking(move || unarchived(&looked)).await {
         Ok(waiting) => waiting,
         Err(error) => {
             retries.failed(CATCH_UP, &error, "correct this error of pg_wal; it is tried again automatically");
@@ -118,6 +119,10 @@ pub async fn archive_backlog(context: &JobContext, before: ArchiveBacklog) -> (A
     if idle || setting(context, "archive_mode").await.as_deref() != Some("on") {
         retries.succeeded(CATCH_UP);
         return (ArchiveBacklog::new(), false);
+    }
+    let dropped = DroppedWal::read(context).await;
+    for names in [&mut waiting, &mut before] {
+        names.retain(|name| !dropped.contains(name));
     }
     let Some(command) = command(context).await else {
         let cause = waiting.first().map(|first| {
@@ -183,19 +188,21 @@ async fn removed_unarchived(paths: &Paths, names: &[String]) -> Vec<String> {
 /// Archives the remaining WAL of a stopped server before its data directory is repaired or replaced. Stops
 /// if the archive does not answer.
 ///
-/// Segments past the end of their timeline are left out; the quarantine keeps them. As long as the archive
-/// lacks the first segment of the next timeline, a standby or a restore would replay them instead.
-///
 /// # Errors
 /// If `pg_wal` cannot be read or written.
 pub async fn archive_before_repair(context: &JobContext) -> Result<(), RewindError> {
-    let (paths, view) = (context.settings.paths.clone(), context.view.clone());
-    let wanted = run_blocking(move || {
-        let ends: Vec<_> = view.history.iter().flatten().map(|row| (row.timeline, row.lsn)).collect();
-        let is_wanted = |name: &String| !is_past_timeline_end(&paths.wal().join(name), &ends);
-        Ok(unarchived(&paths)?.into_iter().filter(is_wanted).collect::<Vec<_>>())
-    });
-    let names = wanted.await.map_err(failed("listing the segments to archive"))?;
+    let paths = context.settings.paths.clone();
+    let mut names =
+        run_blocking(move || unarchived(&paths)).await.map_err(failed("listing the segments to archive"))?;
+    if !names.is_empty() {
+        let dropped = DroppedWal::read(context).await;
+        if let Some(first) = names.iter().find(|name| dropped.contains(name)) {
+            tracing::info!(
+                "WAL that the failover has dropped is not archived, from {first} on; the quarantine keeps it"
+            );
+        }
+        names.retain(|name| !dropped.contains(name));
+    }
     if names.is_empty() {
         return Ok(());
     }
@@ -217,16 +224,6 @@ pub async fn archive_before_replacement(context: &JobContext) {
     if let Err(error) = archive_before_repair(context).await {
         tracing::warn!("what only this server has cannot be archived: {error}");
     }
-}
-
-/// Returns true if this file is a WAL segment that does not lie wholly before the end of its timeline.
-fn is_past_timeline_end(file: &Path, ends: &[(Timeline, Lsn)]) -> bool {
-    let Ok(size) = fs::metadata(file).map(|found| found.len().max(1)) else { return false };
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
-    waldump::segment_number(&name, size).is_some_and(|number| {
-        ends.iter()
-            .any(|(timeline, end)| name.starts_with(&format!("{:08X}", timeline.0)) && number >= end.0 / size)
-    })
 }
 
 /// Archives the last checkpoint of a primary that becomes part of a standby cluster. Postgres does
@@ -564,20 +561,6 @@ mod tests {
         assert!(restores("000000010000000000000003", 100));
         assert!(!restores("000000010000000000000004", 99));
         assert!(restores("00000002.history", 41));
-    }
-
-    #[test]
-    fn only_segments_before_the_end_of_their_timeline_are_archived() {
-        let dir = tempfile::tempdir().unwrap();
-        let is_past = |name: &str, end: u64| {
-            fs::File::create(dir.path().join(name)).unwrap().set_len(1 << 20).unwrap();
-            is_past_timeline_end(&dir.path().join(name), &[(Timeline(1), Lsn(end))])
-        };
-        assert!(!is_past("000000010000000000000003", 0x40_0000));
-        assert!(is_past("000000010000000000000003", 0x3f_fff8));
-        assert!(is_past("000000010000000000000004", 0x40_0000));
-        assert!(!is_past("000000020000000000000004", 0x40_0000));
-        assert!(!is_past("000000010000000000000004.partial", 0x40_0100));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 pub mod archive;
 mod bootstrap;
+mod dropped_wal;
 mod evidence;
 mod initdb_clone;
 pub mod point_in_time;

@@ -155,7 +155,14 @@ async fn member_copies(context: &JobContext) -> Vec<MemberCopy> {
     let mut members = Vec::new();
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok(Ok(member)) => members.push(member),
+            Ok(Ok(mut member)) => {
+                // A WAL receiver also runs on a standby that cannot replay what it gets. Its daemon knows that.
+                let record = context.view.members.get(&member.name);
+                member.is_current &= record.is_some_and(|record| {
+                    record.takes_writes() || record.wal.replication_state.as_deref() == Some("streaming")
+                });
+                members.push(member);
+            }
             Ok(Err(error)) => tracing::info!("a member does not count as a copy: {error:#}"),
             Err(error) => tracing::error!(%error, "asking a member did not end well"),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use coordinator::sync::standby_names;
 use coordinator::{StopMode, Upstream};
-use dcs::{Epoch, Timeline};
+use dcs::{Epoch, Lsn, Timeline};
 
 use crate::jobs::{JobContext, JobEffect, archive, point_in_time, skip_restore_command};
 use crate::os::operator_command;
@@ -15,7 +15,7 @@ use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::start_stop::{RunError, ShutdownMode, StartRole};
 use crate::postgres::{
     Postmaster, Stopped, conf, conninfo, controldata, files, hba_lockout, process, promote, run_blocking,
-    start_check, start_stop,
+    start_check, start_stop, waldump,
 };
 
 /// Time limit for killing all processes of the instance.
@@ -59,16 +59,28 @@ pub(super) async fn start_standby_from(
     // A standby accepts no writes, so no deadline is needed until the promotion.
     context.lease.flags.disarm();
     let control = controldata::read(&settings.paths).await?;
-    let ((own, reached), paths) = (control.minimum_replay_end(), settings.paths.clone());
+    let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
     let foreign = run_blocking(move || promote::remove_foreign_histories(&paths, own, reached)).await?;
     if !foreign.is_empty() {
         tracing::info!(
             "timelines {foreign:?} left {own} before {reached}, where this server is: their histories are fetched again if needed"
         );
     }
-    let conf = write_standby_conf(context, upstream, &control, keeps_upstream).await?;
+    let conf = write_standby_conf(context, upstream, &control, (own, reached), keeps_upstream).await?;
     let wait = timeout.unwrap_or(settings.postgres.pg_ctl_timeout).min(CONSISTENCY_TIMEOUT);
     start(context, stopped, (StartRole::Standby, upstream), &conf, None, wait, false).await
+}
+
+/// Returns the timeline of a stopped server, and how far it replays that timeline. If Postgres knows a newer
+/// timeline at its start, it replays its own WAL past the switch without an error. So the WAL itself is read
+/// if the cluster has left this timeline.
+async fn local_wal_end(context: &JobContext, control: &controldata::ControlFile) -> (Timeline, Lsn) {
+    let (paths, (own, least)) = (&context.settings.paths, control.minimum_replay_end());
+    let is_left = context.view.history.iter().flatten().any(|row| row.timeline == own)
+        || waldump::newer_history(&paths.wal(), own);
+    // The WAL of a primary that was stopped cleanly ends with its checkpoint.
+    let is_read = is_left && control.state != controldata::DbState::ShutDown;
+    (own, if is_read { waldump::replay_end(paths, control).await } else { least })
 }
 
 /// Writes the configuration of a standby that follows `upstream`, and its password file. Returns the
@@ -77,6 +89,7 @@ async fn write_standby_conf(
     context: &JobContext,
     upstream: Option<&Upstream>,
     control: &controldata::ControlFile,
+    wal_end: (Timeline, Lsn),
     keeps_upstream: bool,
 ) -> anyhow::Result<conf::Conf> {
     let settings = &context.settings;
@@ -92,7 +105,7 @@ async fn write_standby_conf(
         recovery.insert("restore_command".to_owned(), String::new());
     }
     let follows = upstream.is_some_and(|upstream| upstream.member.is_some());
-    archive::hide_foreign_timeline(context, &mut conf, follows, control.minimum_replay_end()).await?;
+    archive::hide_foreign_timeline(context, &mut conf, follows, wal_end).await?;
     archive::skip_segments_of_copy(context).await?;
     conf.keeps_upstream = keeps_upstream;
     conf::write_async(&settings.paths, &conf).await?;

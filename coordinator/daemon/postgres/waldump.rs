@@ -52,6 +52,31 @@ pub async fn end_of_wal(
     if newer_history(&paths.wal(), control.timeline) {
         return Ok(None);
     }
+    end_on_timeline(paths, control, written).await
+}
+
+/// Returns up to where a standby that starts now replays its own timeline from `pg_wal`. That can be far
+/// past the position in its control file. Returns that position if no more is known.
+pub async fn replay_end(paths: &Paths, control: &ControlFile) -> Lsn {
+    let (timeline, least) = control.minimum_replay_end();
+    let is_later =
+        |name: &str| name.len() == 24 && name.get(..8) > Some(format!("{:08X}", timeline.0).as_str());
+    // Postgres prefers the segments of a later timeline.
+    let has_later = fs::read_dir(paths.wal()).map_or(true, |entries| {
+        entries.flatten().any(|entry| is_later(&entry.file_name().to_string_lossy()))
+    });
+    if has_later {
+        return least;
+    }
+    let end = end_on_timeline(paths, &ControlFile { timeline, ..control.clone() }, least).await;
+    end.ok().flatten().map_or(least, |end| end.max(least))
+}
+
+async fn end_on_timeline(
+    paths: &Paths,
+    control: &ControlFile,
+    written: Lsn,
+) -> Result<Option<Lsn>, WaldumpError> {
     // Set an end, because otherwise `pg_waldump` waits 5 s for the next segment.
     let Some(last) = end_of_segments(paths, control) else { return Ok(None) };
     // Start at the beginning of a segment, where `pg_waldump` finds the first record itself. Start
