@@ -68,8 +68,9 @@ impl World {
         let is_blind = |node: &SimNode| {
             let stopped = &node.stopped;
             let stands = stopped.daemon.or(stopped.main_loop).is_some() || stopped.host.is_some();
-            node.server.commits.names_by_hand.is_some()
-                && (stands || node.daemon.is_none() || !node.server.answers())
+            // A daemon that has not read the store yet does not know the right list.
+            let knows_nothing = node.daemon.as_ref().is_none_or(|daemon| daemon.store.view.is_none());
+            node.server.commits.names_by_hand.is_some() && (stands || knows_nothing || !node.server.answers())
         };
         let blind: Vec<NodeName> =
             self.nodes.values().filter(|node| is_blind(node)).map(|node| node.name.clone()).collect();

@@ -34,6 +34,7 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let decision = failsafe::keep_promise(observation, choose_rule(observation, memory));
     let mut decision =
         takeover::protect_running_server(observation, before, failsafe::require_votes(observation, decision));
+    decision.steps.extend(store_rollback::clear_old_request(observation));
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
     match requests::next_due(observation) {

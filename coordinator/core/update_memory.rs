@@ -206,7 +206,7 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
         // After its promotion, some processes may still use a list from before.
         sync.active_names = None;
     }
-    let relied_on = silent_leader::is_replaceable(seen) && seen.holds_lease() && primary::is_uncovered(seen);
+    let relied_on = silent_leader::is_switched_on(seen) && seen.holds_lease() && primary::is_uncovered(seen);
     sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| relied_on);
     let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);
     sync.replaced_record = sync.replaced_record.take().filter(kept);

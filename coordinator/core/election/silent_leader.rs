@@ -132,10 +132,17 @@ pub fn next_question_time(seen: &Observation, name: &NodeName, decision: Decisio
 const CUT_OFF: Duration = Duration::from_secs(2);
 
 /// True if standbys may replace this leader before its lease ends.
-pub fn is_replaceable(seen: &Observation) -> bool {
+fn is_replaceable(seen: &Observation) -> bool {
+    is_switched_on(seen) && seen.view().members.len() >= MEMBERS
+}
+
+/// True if the settings let standbys replace a silent leader. A leader that is cut off does not know if
+/// enough members have joined for that.
+pub fn is_switched_on(seen: &Observation) -> bool {
     let settings = &seen.settings;
-    let waits = primary::mode(seen) != SynchronousMode::Off && !settings.failover.failure_timeout.is_zero();
-    waits && !settings.pause && seen.view().members.len() >= MEMBERS
+    primary::mode(seen) != SynchronousMode::Off
+        && !settings.failover.failure_timeout.is_zero()
+        && !settings.pause
 }
 
 /// How long a leader tries to remove all standbys from the sync record, after an operator has changed

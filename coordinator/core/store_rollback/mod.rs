@@ -13,6 +13,7 @@ use dcs::{ClusterView, Epoch, Revision, Timeline};
 use crate::memory::{KnownStore, Memory, PossibleLeaders};
 use crate::observation::{Observation, OldRecords, PeerReply, RestoredStore};
 use crate::obstacle::Obstacle;
+use crate::step::Step;
 use crate::sync::{candidate, primary};
 use crate::timeline;
 
@@ -126,6 +127,17 @@ pub fn obstacle(seen: &Observation, view: &ClusterView, key: Option<Epoch>) -> O
     let next_leader = restored.possible_leaders.first().cloned();
     (needs_protection(seen) && !entitled)
         .then(|| next_leader.map_or(Obstacle::OldRecords, Obstacle::PossibleLeader))
+}
+
+/// Deletes a failover request that came back with the backup. A member that was down does not know of the
+/// restore. It would take the request for the operator's permission to lose commits.
+#[must_use]
+pub fn clear_old_request(seen: &Observation) -> Option<Step> {
+    let (restored, view) = (seen.store.restored.as_ref()?, seen.store.view.as_ref()?);
+    let revision = view.failover.as_ref()?.revision;
+    let is_old = restored.earlier && revision <= restored.old.asked;
+    (is_old && seen.store.is_available() && needs_protection(seen))
+        .then_some(Step::ClearFailover { revision })
 }
 
 /// Returns a member that knows a later timeline than the store. The store's data is then outdated,
