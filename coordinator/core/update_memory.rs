@@ -206,7 +206,14 @@ fn update_sync(sync: &mut SyncMemory, seen: &Observation) {
         // After its promotion, some processes may still use a list from before.
         sync.active_names = None;
     }
-    let relied_on = silent_leader::is_switched_on(seen) && seen.holds_lease() && primary::is_uncovered(seen);
+    let is_unseen = |_: &dcs::SyncState| {
+        let view = seen.view();
+        seen.holds_lease() && (primary::is_view_stale(seen, &view) || primary::is_write_pending(seen, &view))
+    };
+    sync.unseen_record = sync.unseen_record.take().filter(is_unseen);
+    let relied_on = silent_leader::is_switched_on(seen)
+        && seen.holds_lease()
+        && primary::is_uncovered(seen, sync.unseen_record.as_ref());
     sync.uncovered_since = sync.uncovered_since.or(Some(seen.now)).filter(|_| relied_on);
     let kept = |before: &ReplacedSyncRecord| !seen.is_primary() && before.may_need_restore(seen);
     sync.replaced_record = sync.replaced_record.take().filter(kept);

@@ -17,6 +17,9 @@ pub struct SyncMemory {
     /// Since when commits wait for fewer standbys than the sync record says.
     #[serde(default)]
     pub uncovered_since: Option<Moment>,
+    /// The last record with standbys that this leader wrote, until its view shows the result of that write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unseen_record: Option<SyncState>,
     /// What the standbys must have received before this leader accepts clients.
     pub closed_server: Option<ClosedServer>,
     /// When a restart failed that would have let clients connect again.

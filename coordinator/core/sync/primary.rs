@@ -124,6 +124,7 @@ fn advance(
                 // Commits of this epoch are on its own timeline, whatever was lost before.
                 whole: record.value.whole.or(Some(running.timeline)),
             };
+            memory.sync.unseen_record = Some(sync.clone()).filter(|sync| !sync.standbys.is_empty());
             upkeep.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
             return upkeep;
         }
@@ -259,13 +260,14 @@ fn voters(view: &ClusterView, record: &SyncState) -> SyncVoters<String> {
 }
 
 /// True if this leader confirms commits without the standbys that its sync record names. An operator
-/// has changed `synchronous_standby_names` then (F132).
-pub fn is_uncovered(seen: &Observation) -> bool {
-    let (view, running) = (seen.view(), seen.postgres.running.as_ref().filter(|_| seen.is_primary()));
-    let both = own_record(seen, &view).zip(running);
-    both.is_some_and(|(record, running)| {
-        !voters(&view, &record.value).covers(&awaited_standbys(&view, &running.standby_names))
-    })
+/// has changed `synchronous_standby_names` then (F132). The store may have the record `unseen` instead of
+/// the one in the view.
+pub fn is_uncovered(seen: &Observation, unseen: Option<&SyncState>) -> bool {
+    let Some(running) = seen.postgres.running.as_ref().filter(|_| seen.is_primary()) else { return false };
+    let view = seen.view();
+    let awaited = awaited_standbys(&view, &running.standby_names);
+    let mut records = own_record(seen, &view).map(|record| &record.value).into_iter().chain(unseen);
+    records.any(|record| !voters(&view, record).covers(&awaited))
 }
 
 /// Returns the name as its member spells it. Patroni and Postgres compare names without regard to

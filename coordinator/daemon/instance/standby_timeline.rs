@@ -74,7 +74,7 @@ impl StandbyTimeline {
             .await
         {
             Some(later) => {
-                (status.timeline, self.timeline_found_at) = (later.unwrap_or(known), Some(position))
+                (status.timeline, self.timeline_found_at) = (later.unwrap_or(known), Some(position));
             }
             None => self.is_unknown = true,
         }

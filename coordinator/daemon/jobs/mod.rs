@@ -31,6 +31,7 @@ use crate::lease::LeaseHandle;
 use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
 use crate::postgres::progress::CloneProgress;
+use crate::postgres::timeline_switch::MissingSegment;
 use crate::postgres::{PostgresSession, Postmaster};
 use crate::settings::Settings;
 
@@ -58,16 +59,23 @@ pub struct JobContext {
     pub pgbouncers: PgBouncers,
     /// True if an operator asked for this stop or restart, so it may be refused.
     pub refusable: bool,
-    /// What takes the place of the data directory during this restart.
-    pub replacement: Option<Replacement>,
-    /// The WAL segment that a restart of this standby must create.
-    pub missing_segment: Option<crate::postgres::timeline_switch::MissingSegment>,
+    /// What a restart changes while the server is stopped.
+    pub restart: RestartChanges,
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.
     pub retries: Retries,
     /// Starts a cycle of the main loop, before the job has ended.
     pub refresh: Arc<Notify>,
+}
+
+/// What a restart changes while the server is stopped.
+#[derive(Debug, Default)]
+pub struct RestartChanges {
+    /// What takes the place of the data directory.
+    pub replacement: Option<Replacement>,
+    /// The WAL segment that this standby needs to go on to the next timeline.
+    pub missing_segment: Option<MissingSegment>,
 }
 
 impl JobContext {

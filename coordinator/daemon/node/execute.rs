@@ -12,7 +12,7 @@ use dcs::{Lsn, Moment, StatusRecord, StoreError};
 use serde_json::json;
 
 use crate::jobs::archive::standby_conf;
-use crate::jobs::{FinishedJob, JobContext, JobEffect};
+use crate::jobs::{FinishedJob, JobContext, JobEffect, RestartChanges};
 use crate::node::{Node, timeline_history};
 use crate::postgres::replication::UpstreamChange;
 use crate::postgres::{conninfo, replication, run_blocking, slots};
@@ -211,10 +211,9 @@ impl Node {
                 .memory
                 .last_failure(|task| matches!(task, Task::Promote { .. }))
                 .is_some(),
-            missing_segment: self.postgres.instance.missing_segment(),
             pgbouncers: self.publisher.pgbouncers.clone(),
             refusable: false,
-            replacement: None,
+            restart: RestartChanges::default(),
             untested: self.hooks.smoke_test.holds_clients(),
             retries: self.retries.clone(),
             refresh: Arc::clone(&self.wakeup.refresh),
@@ -234,7 +233,9 @@ impl Node {
             Task::Restart { request: Some(id), .. } => self.requests.replacement_for(*id),
             _ => None,
         };
-        let context = JobContext { refusable, replacement, ..self.context() };
+        let restart =
+            RestartChanges { replacement, missing_segment: self.postgres.instance.missing_segment() };
+        let context = JobContext { refusable, restart, ..self.context() };
         self.jobs.begin(task, context);
     }
 

@@ -35,7 +35,7 @@ pub struct MissingSegment {
 /// Returns true if [`find`] is worth a look at the disk. A request for WAL always begins at a segment.
 pub fn may_be_stuck(standby: &StandbyStatus) -> bool {
     standby.received > standby.replayed
-        && standby.received.0 % MIN_SEGMENT_SIZE == 0
+        && standby.received.0.is_multiple_of(MIN_SEGMENT_SIZE)
         && !standby.replay_paused
 }
 
