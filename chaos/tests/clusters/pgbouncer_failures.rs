@@ -151,6 +151,13 @@ async fn kill_during_switchovers(victim: Victim) {
             Victim::Candidate => candidate.start().unwrap(),
             Victim::PgBouncer => {}
         }
+        // The request may still be in the store. A new daemon then begins the switchover, with a new pause.
+        asked.join_all().await;
+        let is_over = until(TIMEOUT, "the end of the switchover", async || {
+            let request = cluster.store.get(&cluster.key("failover")).await?;
+            Ok(request.is_none_or(|request| !request.value.contains("leader")).then_some(()))
+        });
+        cluster.explain(is_over.await).unwrap();
         cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
         cluster.explain(clients.work().await).unwrap();
         let seen = clients.end().await;
