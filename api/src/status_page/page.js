@@ -31,7 +31,7 @@ class Told extends Error {}
 async function request(path, options = {}) {
   const { authorize, ...rest } = options;
   const headers = { ...options.headers };
-  if (login && authorize) headers.Authorization = login.header;
+  if (login && authorize) headers.Authorization = headers.Authorization || login.header;
   // A proxy may need its cookie. But with cookies, the browser would ask for a refused password itself.
   const credentials = authorize ? "omit" : "same-origin";
   return fetch(base + path, {
@@ -393,14 +393,15 @@ byId("logout").addEventListener("click", () => {
 byId("login").addEventListener("submit", async event => {
   event.preventDefault();
   const bytes = new TextEncoder().encode(`${byId("user").value}:${byId("password").value}`);
-  login = { header: `Basic ${btoa(String.fromCharCode(...bytes))}` };
+  // It becomes the login only after the check. Otherwise an update of the page would use a wrong password too.
+  const header = `Basic ${btoa(String.fromCharCode(...bytes))}`;
   byId("password").value = "";
   try {
-    const answer = await request("login", { authorize: true });
+    const answer = await request("login", { authorize: true, headers: { Authorization: header } });
     if (!answer.ok) return logOut(`The login was refused: ${answer.status === 401 ? "wrong user or password" : (await answer.text()).trim()}.`);
     const user = await answer.json();
     if (user.role === "read") return logOut(`${user.name} has the role read: this user can only look.`);
-    login.role = user.role;
+    login = { header, role: user.role };
     byId("login-name").textContent = `You are ${user.name ?? byId("user").value}, with the role ${user.role}.`;
     byId("login").hidden = true;
     byId("operate").hidden = false;
