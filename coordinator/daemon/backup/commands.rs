@@ -91,10 +91,10 @@ impl CommandTool {
         ensure!(kind == "full", "backup.commands makes only full backups: run matriarchctl backup run");
         require_success(
             "backup",
-            self.shell(&self.commands.backup, CpuPriority::Lowest).run(LONG_TIMEOUT).await?,
+            self.shell(&self.commands.backup, CpuPriority::Low).run(LONG_TIMEOUT).await?,
         )?;
         if let Some(expire) = &self.commands.expire {
-            require_success("expire", self.shell(expire, CpuPriority::Lowest).run(LONG_TIMEOUT).await?)?;
+            require_success("expire", self.shell(expire, CpuPriority::Low).run(LONG_TIMEOUT).await?)?;
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl CommandTool {
                 "backup.commands.verify is not set: set it, or test the backups with matriarchctl backup drill"
             )
         };
-        let output = self.shell(line, CpuPriority::Lowest).run(LONG_TIMEOUT).await?;
+        let output = self.shell(line, CpuPriority::Low).run(LONG_TIMEOUT).await?;
         Ok(require_success("verify", output).err().map(|error| error.to_string()).into_iter().collect())
     }
 

@@ -289,7 +289,7 @@ impl PgBackRest {
         replica: Option<(&str, &ReplicaFiles)>,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
-        let mut program = self.command_with("backup", CpuPriority::Lowest).arg(format!("--type={kind}"));
+        let mut program = self.command_with("backup", CpuPriority::Low).arg(format!("--type={kind}"));
         if let Some((host, files)) = replica {
             let (user, database) = &self.login;
             let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
@@ -351,7 +351,7 @@ impl PgBackRest {
 
     /// Reads all files of the repository, which must have these backups.
     pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
-        let program = self.command_with("verify", CpuPriority::Lowest);
+        let program = self.command_with("verify", CpuPriority::Low);
         let output = program
             .args(["--output=text", "--verbose", "--log-level-console=info"])
             .run(LONG_TIMEOUT)
@@ -399,7 +399,11 @@ fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<Strin
         "--backup-standby".to_owned(),
         format!("--pg2-host={host}"),
         format!("--pg2-host-user={system_user}"),
-        format!("--pg2-host-cmd=PGPASSFILE={} nice -n 19 pgbackrest", passwords.display()),
+        format!(
+            "--pg2-host-cmd=PGPASSFILE={} nice -n {} pgbackrest",
+            passwords.display(),
+            CpuPriority::Low.niceness()
+        ),
         format!("--pg2-host-config={}", file.display()),
         format!("--pg2-path={data_dir}"),
         format!("--pg2-port={port}"),

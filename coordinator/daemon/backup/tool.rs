@@ -26,14 +26,23 @@ pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 pub(super) enum CpuPriority {
     /// As much as the sessions of clients, because an operator waits for it.
     Normal,
-    /// Only what the clients leave.
-    Lowest,
+    /// About a tenth of what one busy session gets. With the lowest priority (`nice -n 19`) it would be
+    /// 1.5 percent, and a backup on a host that is always busy would hardly advance.
+    Low,
 }
 
 impl CpuPriority {
+    /// Returns the value for `nice -n`.
+    pub(super) fn niceness(self) -> &'static str {
+        match self {
+            Self::Normal => "0",
+            Self::Low => "10",
+        }
+    }
+
     /// The program `nice`, with the arguments before the name of the real program.
     pub(super) fn nice(self) -> Program {
-        Program::new("nice").args(["-n", if self == Self::Lowest { "19" } else { "0" }])
+        Program::new("nice").args(["-n", self.niceness()])
     }
 }
 
