@@ -470,9 +470,10 @@ async fn a_cut_off_leader_renews_nothing() {
     alone.renew_session(&session).await.unwrap();
     members.get(leader).cut(&others.iter().map(|member| members.address(*member)).collect::<Vec<_>>());
     let renewed = session.renewed();
-    // The answers to earlier heartbeats may still count for the first renewals.
+    // The answers to earlier heartbeats may still count for the first renewals. The result is unknown if
+    // the member's thread gets no CPU at the timeout.
     until_ok(async || match alone.renew_session(&session).await {
-        Err(StoreError::Unreachable(_)) => Ok(()),
+        Err(StoreError::Unreachable(_) | StoreError::Unknown(_)) => Ok(()),
         other => Err(StoreError::Refused(format!("{other:?}"))),
     })
     .await;
@@ -483,6 +484,26 @@ async fn a_cut_off_leader_renews_nothing() {
     assert!(last >= renewed && session.renewed() == last);
     // The others know the lease, and renew it.
     until_ok(async || members.dcs(others[0]).renew_session(&session).await).await;
+}
+
+/// A request without a quorum fails with this reason, also if a tick of Raft is longer than its timeout.
+#[tokio::test]
+async fn a_request_without_a_quorum_says_so() {
+    let mut members = RaftMembers::started(3);
+    write(&members.dcs(0), 1).await;
+    for member in 0..3 {
+        members.crash(member).await;
+    }
+    (members.configs[0].min_timeout, members.configs[0].max_timeout) =
+        (Duration::from_secs(4), Duration::from_secs(8));
+    members.start(0);
+    let alone = Dcs::embedded(members.get(0), keys(), Duration::from_millis(200));
+    let mut reasons = Vec::new();
+    for _ in 0..8 {
+        reasons.push(alone.load().await.unwrap_err().to_string());
+    }
+    // On a busy machine, the member's thread may be too late for some of them.
+    assert!(reasons.iter().filter(|why| why.contains("did not reach a quorum")).count() >= 4, "{reasons:?}");
 }
 
 /// The leaders of the store crash again and again, each right after a renewal. The lease does not end.

@@ -169,6 +169,14 @@ impl PendingRequests {
         }
     }
 
+    /// Returns the earliest timeout of all requests.
+    pub fn first_timeout(&self) -> Option<Moment> {
+        let asked = self.asked.iter().flat_map(|(.., reads)| reads);
+        let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
+        let reads = asked.chain(confirmed).chain(&self.reads).map(|reading| reading.end);
+        reads.chain(self.commands.values().map(|waiting| waiting.end)).min()
+    }
+
     /// Answers requests after their timeout. If a command was proposed, its result is unknown.
     pub fn expire(&mut self, now: Moment, why: &str) {
         let late: Vec<CommandId> = self

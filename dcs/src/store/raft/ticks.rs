@@ -54,6 +54,7 @@ impl RaftNode {
             let end = self.renewals.next_end(&self.machine, Moment::monotonic_raw());
             self.ticks.wake = end.map_or(self.ticks.wake, |end| self.ticks.wake.min(now + end));
         }
+        self.ticks.wake = self.pending.first_timeout().map_or(self.ticks.wake, |at| self.ticks.wake.min(at));
         now.until(self.ticks.wake)
     }
 
@@ -85,6 +86,7 @@ impl RaftNode {
                 self.propose(&command)?;
             }
         }
+        self.pending.expire(now, "the embedded store did not reach a quorum in time");
         if now.since(self.ticks.cared) >= tick {
             self.ticks.cared = now;
             self.maintain(now)?;
@@ -100,7 +102,6 @@ impl RaftNode {
             // Only the leader hears from all voters.
             self.transport.set_silent_voters(0);
         }
-        self.pending.expire(now, "the embedded store did not reach a quorum in time");
         self.publish_leader_state(now);
         Ok(())
     }
