@@ -74,6 +74,5 @@ impl World {
         self.say(">", &format!("people name {name}"));
         // If this name is refused now, the operator tries again later.
         let _ = self.handover(false, &[name.as_str()]);
-        self.checks.commits.named = Some(name);
     }
 }

@@ -33,6 +33,16 @@ impl World {
         self.deliver_all_wal();
     }
 
+    /// The silent standby answers again, so a shutdown that waits for it ends.
+    pub(super) fn end_wait_for_standby(&mut self, name: &NodeName) {
+        let (now, node) = (self.now, self.node(name));
+        let job = node.daemon.as_mut().and_then(|daemon| daemon.job.as_mut());
+        if let Some((_, ends)) = job.filter(|_| node.server.waits_for_standbys()) {
+            *ends = now.min(*ends);
+        }
+        node.server.faults.silent_standby = false;
+    }
+
     /// Creates a data directory from the node's backup.
     pub(super) fn restore(&mut self, name: &NodeName) -> Result<(), String> {
         let backup = self.nodes[name].config.backup.clone().ok_or("there is no backup")?;

@@ -328,7 +328,11 @@ impl World {
         if let (false, Some(named)) = (self.store.settings.failsafe_mode, &failover.candidate) {
             self.confirm_named_leader(named)?;
         }
-        self.checks.commits.losing |= failover.leader.is_none();
+        if failover.leader.is_none() {
+            self.checks.commits.losing = true;
+            self.checks.commits.named =
+                failover.candidate.as_deref().and_then(|name| NodeName::new(name).ok());
+        }
         let revision = self.store.commit();
         self.store.records.failover = Some(Versioned { value: failover, revision });
         Ok(())
@@ -367,6 +371,7 @@ impl World {
             self.allow_old_epoch(self.store.longest());
         }
         for name in self.names().iter() {
+            self.end_wait_for_standby(name);
             let node = self.node(name);
             node.faults.failing_jobs.clear();
             node.faults.slow_jobs.clear();
@@ -378,7 +383,6 @@ impl World {
             node.server.faults.suspended = false;
             (node.server.disk.unreadable, node.server.disk.unavailable, node.server.disk.damaged) =
                 (false, false, false);
-            node.server.faults.silent_standby = false;
             (
                 node.server.standby.replay_paused,
                 node.server.standby.unreplayed,
