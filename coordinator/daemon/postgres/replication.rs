@@ -92,19 +92,9 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Ti
 /// stays old until the standby writes a page or a restart point (findings/postgres-standby-old-timeline.sh).
 pub fn later_timeline(wal: &Path, position: Lsn, known: Timeline) -> io::Result<Option<Timeline>> {
     let mut newest = None;
-    for entry in fs::read_dir(wal)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let timeline = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
-        let Some(timeline) = timeline.filter(|timeline| *timeline > newest.unwrap_or(known)) else {
-            continue;
-        };
-        let size = match entry.metadata() {
-            // A restart point has just recycled the file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            found => found?.len().max(1),
-        };
-        if waldump::segment_number(&name, size) != Some(position.0.saturating_sub(1) / size) {
+    for segment in segments_after(wal, known)? {
+        let timeline = segment.timeline;
+        if Some(timeline) <= newest || !segment.contains(Lsn(position.0.saturating_sub(1))) {
             continue;
         }
         let begin = local_history(wal, timeline)?.and_then(|history| Some(history.last()?.at));
@@ -122,23 +112,45 @@ pub fn later_timeline(wal: &Path, position: Lsn, known: Timeline) -> io::Result<
 /// standby has gone past the switch on the old one.
 pub fn has_entered(wal: &Path, known: Timeline, timeline: Timeline) -> io::Result<bool> {
     let Some(history) = local_history(wal, timeline)? else { return Ok(true) };
-    let mut switches: Vec<_> = history.iter().filter(|switch| switch.timeline >= known).collect();
+    let segments = segments_after(wal, known)?;
+    Ok(history.iter().filter(|switch| switch.timeline >= known).all(|switch| {
+        segments.iter().any(|segment| {
+            segment.timeline > switch.timeline && segment.timeline <= timeline && segment.contains(switch.at)
+        })
+    }))
+}
+
+/// A WAL segment in `pg_wal`.
+struct SegmentFile {
+    timeline: Timeline,
+    number: u64,
+    /// In bytes.
+    size: u64,
+}
+
+impl SegmentFile {
+    fn contains(&self, position: Lsn) -> bool {
+        self.number == position.0 / self.size
+    }
+}
+
+/// Returns the segments in this WAL directory whose timeline is later than `known`.
+fn segments_after(wal: &Path, known: Timeline) -> io::Result<Vec<SegmentFile>> {
+    let mut segments = Vec::new();
     for entry in fs::read_dir(wal)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let of_file = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
-        let Some(of_file) = of_file.filter(|of_file| *of_file > known && *of_file <= timeline) else {
-            continue;
-        };
+        let timeline = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
+        let Some(timeline) = timeline.filter(|timeline| *timeline > known) else { continue };
         let size = match entry.metadata() {
             // A restart point has just recycled the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             found => found?.len().max(1),
         };
         let number = waldump::segment_number(&name, size);
-        switches.retain(|switch| of_file <= switch.timeline || number != Some(switch.at.0 / size));
+        segments.extend(number.map(|number| SegmentFile { timeline, number, size }));
     }
-    Ok(switches.is_empty())
+    Ok(segments)
 }
 
 /// Reads the timeline history of a server. The role must be a superuser or the one for `pg_rewind`.
