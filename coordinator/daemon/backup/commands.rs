@@ -54,7 +54,7 @@ impl CommandTool {
     }
 
     fn shell(&self, line: &str, priority: CpuPriority) -> Program {
-        let program = priority.nice().args(["/bin/sh", "-c"]).arg(format!("{}{line}", self.prefix));
+        let program = priority.program("/bin/sh").arg("-c").arg(format!("{}{line}", self.prefix));
         let program = program
             .env("PGHOST", &self.server.host)
             .env("PGPORT", self.server.port.to_string())

@@ -156,7 +156,7 @@ async fn query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Res
 
 async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
     let address = &server.address;
-    let program = CpuPriority::Low.nice().arg(server.paths.program("pg_amcheck"));
+    let program = CpuPriority::Low.program(server.paths.program("pg_amcheck"));
     let output = program
         .args(["--all", "--install-missing", "--heapallindexed", "--no-password"])
         .args(["-h", &address.host, "-p", &address.port.to_string(), "-U", &address.login.user])

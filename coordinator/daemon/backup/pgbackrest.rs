@@ -198,8 +198,7 @@ impl PgBackRest {
 
     fn command_with(&self, command: &str, priority: CpuPriority) -> Program {
         let program = priority
-            .nice()
-            .arg("pgbackrest")
+            .program("pgbackrest")
             .arg(format!("--config={}", self.file.display()))
             .arg(format!("--stanza={}", self.stanza))
             .in_c_locale();

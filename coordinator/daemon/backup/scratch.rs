@@ -167,7 +167,7 @@ impl ScratchServer {
     /// Runs the server, for at most this time. Dropping the future kills it.
     pub(super) async fn run(&self, limit: Duration) -> Result<Output, CommandError> {
         let paths = &self.paths;
-        let program = self.priority.nice().arg(paths.program("postgres"));
+        let program = self.priority.program(paths.program("postgres"));
         program
             .args(paths.server_arguments(&paths.data_dir.join(CONF)))
             .in_dir(&paths.data_dir)

@@ -1,6 +1,6 @@
 //! The backup tool of the cluster: pgBackRest, or the operator's commands for another tool.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -40,9 +40,9 @@ impl CpuPriority {
         }
     }
 
-    /// The program `nice`, with the arguments before the name of the real program.
-    pub(super) fn nice(self) -> Program {
-        Program::new("nice").args(["-n", self.niceness()])
+    /// Returns a program that runs with this priority.
+    pub(super) fn program(self, path: impl Into<PathBuf>) -> Program {
+        Program::with_niceness(path, self.niceness())
     }
 }
 

@@ -104,6 +104,8 @@ impl Output {
 #[derive(Debug, Clone)]
 pub struct Program {
     path: PathBuf,
+    /// The name in error messages.
+    name: String,
     args: Vec<OsString>,
     env: BTreeMap<OsString, OsString>,
     dir: Option<PathBuf>,
@@ -114,8 +116,15 @@ pub struct Program {
 impl Program {
     /// A program given by its path, or by its name in `PATH`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        let (args, env) = (Vec::new(), BTreeMap::new());
-        Self { path: path.into(), args, env, dir: None, keep_environment: false, input: None }
+        let (path, args, env) = (path.into(), Vec::new(), BTreeMap::new());
+        let name = path.display().to_string();
+        Self { path, name, args, env, dir: None, keep_environment: false, input: None }
+    }
+
+    /// Like [`Program::new`], but `nice -n niceness` starts the program. Errors name the program, not `nice`.
+    pub fn with_niceness(path: impl Into<PathBuf>, niceness: &str) -> Self {
+        let Self { path, name, .. } = Self::new(path);
+        Self { name, ..Self::new("nice").args(["-n", niceness]).arg(path) }
     }
 
     /// Adds one argument.
@@ -168,7 +177,7 @@ impl Program {
     /// Runs the program until it ends. A status other than 0 is an error with the end of the
     /// output.
     pub async fn succeed(self, deadline: Duration) -> Result<Output, CommandError> {
-        let program = self.name();
+        let program = self.name.clone();
         self.run(deadline).await?.into_success(&program)
     }
 
@@ -178,7 +187,7 @@ impl Program {
         deadline: Duration,
         on_output: impl FnMut(&[u8]),
     ) -> Result<Output, CommandError> {
-        let program = self.name();
+        let program = self.name.clone();
         let start = |source| CommandError::Start { program: program.clone(), source };
         let mut command = self.restricted();
         command.process_group(0);
@@ -221,7 +230,7 @@ impl Program {
     /// Starts the program in its own session, so that it survives the daemon. Its output is
     /// appended to `log`. Returns the process ID.
     pub fn start_detached(self, log: File) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name(), source };
+        let start = |source| CommandError::Start { program: self.name.clone(), source };
         let mut command = self.restricted();
         own_session(&mut command);
         command.stdin(Stdio::null());
@@ -234,7 +243,7 @@ impl Program {
     /// Starts the program in its own session, so that it survives the daemon. It uses the daemon's
     /// output. Returns the process ID, which is also the ID of its process group.
     pub fn start_apart(self) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name(), source };
+        let start = |source| CommandError::Start { program: self.name.clone(), source };
         let mut command = self.restricted();
         own_session(&mut command);
         command.stdin(Stdio::null());
@@ -245,16 +254,12 @@ impl Program {
     /// Starts the program in its own session, so that it survives the daemon. Its standard input is
     /// a socket to the daemon. Returns the process ID.
     pub fn start_companion(self, socket: std::os::fd::OwnedFd) -> Result<u32, CommandError> {
-        let start = |source| CommandError::Start { program: self.name(), source };
+        let start = |source| CommandError::Start { program: self.name.clone(), source };
         let mut command = self.command();
         own_session(&mut command);
         command.stdin(socket).stdout(Stdio::null()).stderr(Stdio::null());
         let child = tokio::process::Command::from(command).spawn().map_err(start)?;
         child.id().ok_or_else(|| start(std::io::ErrorKind::NotFound.into()))
-    }
-
-    fn name(&self) -> String {
-        self.path.display().to_string()
     }
 
     fn command(&self) -> std::process::Command {
@@ -585,6 +590,15 @@ mod tests {
             ["KUBERNETES_PORT", "PATH", "PGHOSTADDR", "PG_MALLOC_ARENA_MAX"],
             "the operator's own commands"
         );
+    }
+
+    #[test]
+    fn an_error_names_the_program_and_not_nice() {
+        on_runtime(async {
+            let program = Program::with_niceness("/bin/sh", "19").args(["-c", "nice; exit 3"]);
+            let error = program.succeed(Duration::from_secs(60)).await.unwrap_err();
+            assert_eq!(error.to_string(), "/bin/sh failed (exit status: 3): 19");
+        });
     }
 
     #[test]
