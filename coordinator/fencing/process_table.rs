@@ -67,6 +67,14 @@ pub fn is_frozen(line: &[u8]) -> bool {
     name.and_then(|end| line.get(end + 2)) == Some(&b'T')
 }
 
+/// Returns true if the start of such a line shows a process that has begun to exit (`PF_EXITING` in its flags).
+pub fn is_exiting(line: &[u8]) -> bool {
+    const PF_EXITING: u32 = 0x4;
+    let after_name = line.rsplit(|byte| *byte == b')').next().unwrap_or_default();
+    let flags = String::from_utf8_lossy(after_name).split_whitespace().nth(6).map(str::parse::<u32>);
+    matches!(flags, Some(Ok(flags)) if flags & PF_EXITING != 0)
+}
+
 /// The result of one scan of the process table.
 pub struct ProcessScan {
     /// When the scan started.

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::log::retries::Retries;
-use crate::postgres::Postmaster;
+use crate::postgres::{PostgresSession, Postmaster};
 use crate::settings::Settings;
 use leader_watch::LeaderLoss;
 use link::PgBouncerLink;
@@ -108,39 +108,68 @@ const CRASH_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest time that the main loop waits after a crash, so that the `PAUSE` is sent first.
 const SEND_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// The local server whose crash must pause the clients.
+#[derive(Debug, Clone)]
+pub struct WatchedServer {
+    /// Its postmaster.
+    pub postmaster: Arc<Postmaster>,
+    /// The monitoring session, if there is one.
+    pub session: Option<Arc<PostgresSession>>,
+}
+
+impl WatchedServer {
+    /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time as
+    /// the sessions of PgBouncer. So the pause begins before PgBouncer fails to log in again.
+    async fn ends(&self) {
+        if let Some(session) = &self.session {
+            tokio::select! {
+                () = session.closed() => if self.postmaster.is_exiting() { return },
+                () = self.postmaster.exited() => return,
+            }
+        }
+        self.postmaster.exited().await;
+    }
+
+    /// Returns a value that differs for each postmaster and session.
+    fn identity(&self) -> impl PartialEq + use<> {
+        (Arc::as_ptr(&self.postmaster), self.session.as_ref().map(Arc::as_ptr))
+    }
+}
+
 /// The PgBouncers in front of this cluster. Clones are the same.
 #[derive(Debug, Clone, Default)]
 pub struct PgBouncers {
     state: watch::Sender<PgBouncerState>,
     /// The consoles that have not yet paused their clients after a crash.
     unpaused: watch::Sender<BTreeSet<String>>,
-    postmaster: watch::Sender<Option<Arc<Postmaster>>>,
+    server: watch::Sender<Option<WatchedServer>>,
 }
 
 impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
-    pub fn note(&self, settings: &Settings, status: &NodeStatus, postmaster: Option<Arc<Postmaster>>) {
+    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<WatchedServer>) {
         self.state.send_if_modified(|state| {
             let mut now = state.clone();
             if now.config != settings.node.pgbouncer {
                 now.config.clone_from(&settings.node.pgbouncer);
             }
             now.me = Some((settings.node.name.clone(), settings.server.address.clone()));
-            now.note_status(status, postmaster.as_ref().map(|postmaster| postmaster.pid()));
+            now.note_status(status, server.as_ref().map(|server| server.postmaster.pid()));
             let changed = now != *state;
             *state = now;
             changed
         });
         if !self.state.borrow().is_status_old {
-            self.watch_postmaster(postmaster);
+            self.watch_server(server);
         }
     }
 
-    /// Makes [`Self::notice_crash`] wait for the end of this postmaster.
-    fn watch_postmaster(&self, postmaster: Option<Arc<Postmaster>>) {
-        self.postmaster.send_if_modified(|known| {
-            let is_same = known.as_ref().map(Arc::as_ptr) == postmaster.as_ref().map(Arc::as_ptr);
-            *known = postmaster;
+    /// Makes [`Self::notice_crash`] wait for the end of this server.
+    fn watch_server(&self, server: Option<WatchedServer>) {
+        self.server.send_if_modified(|known| {
+            let is_same =
+                known.as_ref().map(WatchedServer::identity) == server.as_ref().map(WatchedServer::identity);
+            *known = server;
             !is_same
         });
     }
@@ -178,20 +207,20 @@ impl PgBouncers {
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
     pub fn note_writable(&self, postmaster: &Arc<Postmaster>) {
         self.state.send_modify(PgBouncerState::note_writable);
-        self.watch_postmaster(Some(Arc::clone(postmaster)));
+        self.watch_server(Some(WatchedServer { postmaster: Arc::clone(postmaster), session: None }));
     }
 
     /// Notices the end of the local postmaster while the main loop may still be busy.
     async fn notice_crash(self) {
-        let mut running = self.postmaster.subscribe();
+        let mut running = self.server.subscribe();
         loop {
-            let postmaster = running.borrow_and_update().clone();
+            let server = running.borrow_and_update().clone();
             let ended = async {
-                match &postmaster {
-                    Some(postmaster) => {
-                        postmaster.exited().await;
+                match &server {
+                    Some(server) => {
+                        server.ends().await;
                         self.note_crash();
-                        let pid = Some(postmaster.pid());
+                        let pid = Some(server.postmaster.pid());
                         self.state.send_if_modified(|state| std::mem::replace(&mut state.ended, pid) != pid);
                     }
                     None => std::future::pending().await,

@@ -28,7 +28,7 @@ use crate::node::publish::documents::{
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
-use crate::pgbouncer::PgBouncers;
+use crate::pgbouncer::{PgBouncers, WatchedServer};
 
 /// How long the daemon waits for its last writes before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,8 +63,9 @@ impl Node {
         self.lease.flags.pause(paused);
         let status = Arc::new(status);
         self.publisher.status.send_replace(Arc::clone(&status));
-        let postmaster = self.postgres.instance.postmaster();
-        self.publisher.pgbouncers.note(&self.config.settings, &status, postmaster);
+        let (postmaster, session) = (self.postgres.instance.postmaster(), self.postgres.instance.session());
+        let server = postmaster.map(|postmaster| WatchedServer { postmaster, session });
+        self.publisher.pgbouncers.note(&self.config.settings, &status, server);
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
         self.write_member(&status, &lease);

@@ -43,6 +43,23 @@ fn a_running_server_is_adopted_and_stopped_cleanly() {
     });
 }
 
+/// The end of a session tells of a crash only together with the state of the postmaster.
+#[test]
+fn a_session_ends_alone_or_with_its_postmaster() {
+    real(async |bench: &TestDir| {
+        let (node, postmaster, session) = bench.primary("n1").await;
+        let other = node.session().await;
+        other.simple("SELECT pg_terminate_backend(pg_backend_pid())").await.unwrap_err();
+        tokio::time::timeout(LONG, other.closed()).await.unwrap();
+        assert!(!postmaster.is_exiting());
+        postmaster.signal(Signal::KILL).unwrap();
+        tokio::time::timeout(LONG, session.closed()).await.unwrap();
+        // After its parent has collected it, the kernel tells nothing about it.
+        assert!(postmaster.is_exiting() || !Path::new(&format!("/proc/{}", postmaster.pid())).exists());
+        process::kill_all(&node.paths, LONG).await.unwrap();
+    });
+}
+
 /// P229, F26, F31: the postmaster is killed, but its backends still run. All are killed, and the
 /// server restarts on the same timeline with all committed rows.
 #[test]
