@@ -310,11 +310,16 @@ async fn members_are_added_and_removed() {
     // Remove the leader by its address. The other members continue.
     let leader = members.leader(0).await;
     let (gone, stays) = (members.address(leader).to_string(), (leader + 1) % 3);
+    let rows = members.dcs(stays).store_members().await.unwrap();
+    let id = rows.iter().find(|row| row.address == gone).unwrap().id.to_string();
     // The store refuses this until the leader has heard from the other members.
     until_ok(async || members.dcs(stays).remove_store_member(&gone, false).await).await;
     let rows = members.dcs(stays).store_members().await.unwrap();
     assert!(rows.len() == 3 && rows.iter().all(|row| row.address != gone), "{rows:?}");
     write(&members.dcs(stays), 2).await;
+    // A client that got no answer asks again.
+    members.dcs(stays).remove_store_member(&id, false).await.unwrap();
+    assert_eq!(members.dcs(stays).store_members().await.unwrap().len(), 3);
     // The removed member still runs. It reports that it was removed, and returns no member list.
     let asked = Dcs::embedded(members.get(leader), keys(), Duration::from_millis(500));
     let end = Moment::now() + Duration::from_secs(10);

@@ -185,6 +185,13 @@ impl RaftNode {
         Some(RaftAction::Learn { member, address })
     }
 
+    /// True if the member with this ID was removed before. The command then succeeds and changes nothing:
+    /// its client may not have got the first answer. An ID is never used again, unlike an address.
+    pub fn is_repeated_removal(&self, what: &RaftAction) -> bool {
+        let RaftAction::Expel { member, .. } = what else { return false };
+        member.parse().is_ok_and(|id| self.machine.removed.contains(&id))
+    }
+
     /// Proposes a membership change to Raft.
     pub fn propose_change(&mut self, command: &RaftCommand) -> Result<Option<CommandRefusal>, RaftNodeError> {
         let (kind, member) = match &command.what {

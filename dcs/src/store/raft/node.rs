@@ -374,7 +374,7 @@ impl RaftNode {
         if self.machine.outcome(command).is_some() {
             return Ok(None);
         }
-        if command.what.is_change() {
+        if command.what.is_change() && !self.is_repeated_removal(&command.what) {
             return self.propose_change(command);
         }
         let bytes = serde_json::to_vec(command).unwrap_or_default();
