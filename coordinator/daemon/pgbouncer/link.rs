@@ -36,7 +36,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before PgBouncer is asked for the address again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s). It is shorter than
-/// the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later.
+/// the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later
+/// (findings/pgbouncer-short-login-retry.sh).
 const LOGIN_RETRY_SECONDS: &str = "0.01";
 
 /// The start of the names of this work in the list of [`Retries`].
