@@ -108,16 +108,16 @@ const CRASH_PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest time that the main loop waits after a crash, so that the `PAUSE` is sent first.
 const SEND_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The local server whose crash must pause the clients.
+/// Notices a crash of the local server, which must pause the clients.
 #[derive(Debug, Clone)]
-pub struct WatchedServer {
-    /// Its postmaster.
+pub struct CrashWatch {
+    /// The postmaster.
     pub postmaster: Arc<Postmaster>,
     /// The monitoring session, if there is one.
     pub session: Option<Arc<PostgresSession>>,
 }
 
-impl WatchedServer {
+impl CrashWatch {
     /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time as
     /// the sessions of PgBouncer. So the pause begins before PgBouncer fails to log in again.
     async fn ends(&self) {
@@ -142,12 +142,12 @@ pub struct PgBouncers {
     state: watch::Sender<PgBouncerState>,
     /// The consoles that have not yet paused their clients after a crash.
     unpaused: watch::Sender<BTreeSet<String>>,
-    server: watch::Sender<Option<WatchedServer>>,
+    server: watch::Sender<Option<CrashWatch>>,
 }
 
 impl PgBouncers {
     /// Notes the settings and the state of the local server. Called after each cycle.
-    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<WatchedServer>) {
+    pub fn note(&self, settings: &Settings, status: &NodeStatus, server: Option<CrashWatch>) {
         self.state.send_if_modified(|state| {
             let mut now = state.clone();
             if now.config != settings.node.pgbouncer {
@@ -165,10 +165,10 @@ impl PgBouncers {
     }
 
     /// Makes [`Self::notice_crash`] wait for the end of this server.
-    fn watch_server(&self, server: Option<WatchedServer>) {
+    fn watch_server(&self, server: Option<CrashWatch>) {
         self.server.send_if_modified(|known| {
             let is_same =
-                known.as_ref().map(WatchedServer::identity) == server.as_ref().map(WatchedServer::identity);
+                known.as_ref().map(CrashWatch::identity) == server.as_ref().map(CrashWatch::identity);
             *known = server;
             !is_same
         });
@@ -207,7 +207,7 @@ impl PgBouncers {
     /// Notes at once that the local server takes writes, without waiting for the next cycle.
     pub fn note_writable(&self, postmaster: &Arc<Postmaster>) {
         self.state.send_modify(PgBouncerState::note_writable);
-        self.watch_server(Some(WatchedServer { postmaster: Arc::clone(postmaster), session: None }));
+        self.watch_server(Some(CrashWatch { postmaster: Arc::clone(postmaster), session: None }));
     }
 
     /// Notices the end of the local postmaster while the main loop may still be busy.

@@ -28,7 +28,7 @@ use crate::node::publish::documents::{
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
-use crate::pgbouncer::{PgBouncers, WatchedServer};
+use crate::pgbouncer::{CrashWatch, PgBouncers};
 
 /// How long the daemon waits for its last writes before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ impl Node {
         let status = Arc::new(status);
         self.publisher.status.send_replace(Arc::clone(&status));
         let (postmaster, session) = (self.postgres.instance.postmaster(), self.postgres.instance.session());
-        let server = postmaster.map(|postmaster| WatchedServer { postmaster, session });
+        let server = postmaster.map(|postmaster| CrashWatch { postmaster, session });
         self.publisher.pgbouncers.note(&self.config.settings, &status, server);
         self.publisher.events.note(&self.config.settings, &status);
         self.call_back(&status);
