@@ -176,6 +176,13 @@ async fn no_failover(person: &mut OnCall<'_>) {
         forbid(node, true);
         node.signal(Signal::HUP);
     }
+    // While `second` is one of two voters of failsafe mode, its own vote is enough to lead.
+    let only_leader = until(TIMEOUT, "the leader as the only voter", async || {
+        let voters = person.cluster.store.get("matriarch/voters").await?.map(|key| key.value);
+        let names = |node: &ClusterNode| voters.as_ref().is_some_and(|text| text.contains(&node.name));
+        Ok((!names(second) && !names(third)).then_some(()))
+    });
+    only_leader.await.unwrap();
     // `second` also lacks the last commits.
     let receiver = second.cell("select pid from pg_stat_wal_receiver").await.unwrap().parse().unwrap();
     process::signal(receiver, Signal::STOP);
