@@ -178,7 +178,7 @@ async fn no_failover(person: &mut OnCall<'_>) {
     }
     // While `second` is one of two voters of failsafe mode, its own vote is enough to lead.
     let only_leader = until(TIMEOUT, "the leader as the only voter", async || {
-        let voters = person.cluster.store.get("matriarch/voters").await?.map(|key| key.value);
+        let voters = person.cluster.store.get("/service/demo/matriarch/voters").await?.map(|key| key.value);
         let names = |node: &ClusterNode| voters.as_ref().is_some_and(|text| text.contains(&node.name));
         Ok((!names(second) && !names(third)).then_some(()))
     });
