@@ -180,7 +180,7 @@ async fn no_failover(person: &mut OnCall<'_>) {
     let only_leader = until(TIMEOUT, "the leader as the only voter", async || {
         let voters = person.cluster.store.get("/service/demo/matriarch/voters").await?.map(|key| key.value);
         let names = |node: &ClusterNode| voters.as_ref().is_some_and(|text| text.contains(&node.name));
-        Ok((!names(second) && !names(third)).then_some(()))
+        Ok((names(old) && !names(second) && !names(third)).then_some(()))
     });
     only_leader.await.unwrap();
     // `second` also lacks the last commits.
