@@ -119,7 +119,7 @@ pub struct CrashWatch {
 
 impl CrashWatch {
     /// Returns as soon as it is known that the postmaster ends. The monitoring session ends at the same time as
-    /// the sessions of PgBouncer. So the pause begins before PgBouncer fails to log in again.
+    /// the sessions of PgBouncer. So the pause usually begins before PgBouncer fails to log in again.
     async fn ends(&self) {
         if let Some(session) = &self.session {
             tokio::select! {
