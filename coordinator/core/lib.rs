@@ -42,7 +42,7 @@ pub use decide::decide;
 pub use decision::Decision;
 pub use election::candidates::obstacles;
 pub use election::remote_fencing::fencer_permission;
-pub use election::silent_leader::is_cut_off;
+pub use election::silent_leader::is_replaceable;
 pub use failure::{Failure, is_rejoin};
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, KnownStore, LeaderMemory, LeaseMemory,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use chaos::{Cluster, HaProgram, Spec, until};
+use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -18,7 +18,11 @@ fn settings() -> Value {
 
 /// Starts three nodes and waits until both standbys can confirm commits.
 async fn start(spec: Spec) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::healthy(spec.dcs(&settings())).await?;
+    start_with(spec.dcs(&settings())).await
+}
+
+async fn start_with(spec: Spec) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::healthy(spec).await?;
     let ready = until(TIMEOUT, "both standbys in the record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
         Ok(record.filter(|record| record.value.contains("\"quorum\":1")))
@@ -102,4 +106,29 @@ async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
     println!("it stopped after {took:?}");
     assert!(took < cluster.ttl() / 2, "the lease decided: {took:?}\n{}", cluster.report());
     cluster.store.thaw();
+}
+
+/// Waits until `/primary` answers with this status.
+async fn answers(cluster: &Cluster, leader: &ClusterNode, code: u16) {
+    let what = format!("{code} on /primary");
+    let answered = until(TIMEOUT, &what, async || Ok((leader.code("/primary").await == code).then_some(())));
+    cluster.explain(answered.await).unwrap();
+}
+
+/// The lease is long, so no renewal fails before the test ends. The lost standbys alone change nothing.
+#[tokio::test]
+async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renewal_fails() {
+    let long = json!({"ttl": 600, "retry_timeout": 200});
+    let cluster = start_with(Spec::new(HaProgram::Matriarch, 3).dcs(&settings()).dcs(&long)).await.unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let postmaster = leader.postmaster();
+    cluster.store.freeze().unwrap();
+    standbys.iter().for_each(|standby| standby.kill());
+    answers(&cluster, leader, 503).await;
+    cluster.wait_log(leader, "reaches neither the store nor a majority", TIMEOUT).await.unwrap();
+    assert!(!leader.log().contains("the lease could not be renewed"), "{}", leader.log());
+    cluster.store.thaw();
+    answers(&cluster, leader, 200).await;
+    leader.sql("create table after_the_cut ()").await.unwrap();
+    assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }

@@ -16,7 +16,7 @@ use crate::election::candidates::own_obstacle;
 use crate::election::other_primary::wait_after_registration;
 use crate::memory::Memory;
 use crate::observation::{FailsafeVoters, Observation, Peer, PeerReply};
-use crate::peers::{MAX_ANSWER_AGE, ask, ask_again, without_recent_answer};
+use crate::peers::{MAX_ANSWER_AGE, ask, without_recent_answer};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::sync::{candidate, primary};
@@ -128,12 +128,14 @@ pub fn next_question_time(seen: &Observation, name: &NodeName, decision: Decisio
     }
 }
 
-/// How often a leader without the store asks the other members if they hear it.
-const CUT_OFF: Duration = Duration::from_secs(2);
-
-/// True if standbys may replace this leader before its lease ends.
-fn is_replaceable(seen: &Observation) -> bool {
-    is_switched_on(seen) && seen.view().members.len() >= MEMBERS
+/// True if this node leads, and standbys may replace it before its lease ends. Members that let it go on
+/// in failsafe mode do not replace it.
+#[must_use]
+pub fn is_replaceable(seen: &Observation) -> bool {
+    seen.holds_lease()
+        && is_switched_on(seen)
+        && seen.view().members.len() >= MEMBERS
+        && !failsafe::may_continue(seen)
 }
 
 /// True if the settings let standbys replace a silent leader. A leader that is cut off does not know if
@@ -158,37 +160,4 @@ pub fn stop_if_commits_do_not_wait(seen: &Observation, memory: &Memory) -> Optio
     let may_be_replaced = seen.store.restored.is_none() && !failsafe::may_continue(seen);
     (is_late && may_be_replaced)
         .then(|| step_down::give_up(seen, memory.clone(), Reason::StandbyNamesChanged))
-}
-
-/// Lets a leader without the store ask the other members. If none answers, one of them may lead.
-pub fn ask_if_cut_off(seen: &Observation, mut decision: Decision) -> Decision {
-    if seen.store.is_available() || !is_replaceable(seen) {
-        return decision;
-    }
-    decision.steps.extend(ask_again(seen, CUT_OFF));
-    decision.wake_by(seen.now + CUT_OFF)
-}
-
-/// True if this leader reaches neither the store nor a majority of the members. Another member may
-/// then have replaced it. `None` while the members are being asked.
-#[must_use]
-pub fn is_cut_off(seen: &Observation) -> Option<bool> {
-    if !seen.holds_lease()
-        || seen.store.is_available()
-        || !is_replaceable(seen)
-        || failsafe::may_continue(seen)
-    {
-        return Some(false);
-    }
-    let view = seen.view();
-    let mut confirmations = 1;
-    for name in view.members.keys().filter(|name| **name != seen.me.name) {
-        let peer = seen.peers.get(name).filter(|peer| seen.now.since(peer.asked) < CUT_OFF * 2)?;
-        match peer.answer {
-            PeerReply::Answered(..) => confirmations += 1,
-            PeerReply::Nothing => {}
-            PeerReply::Waiting => return None,
-        }
-    }
-    Some(confirmations * 2 <= view.members.len())
 }

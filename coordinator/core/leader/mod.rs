@@ -97,8 +97,7 @@ pub fn decide(seen: &Observation, mut memory: Memory) -> Decision {
         }
         DataDirState::NotRead | DataDirState::Present(_) => {}
     }
-    let decision = silent_leader::ask_if_cut_off(seen, run(seen, memory, epoch));
-    read_again.into_iter().fold(decision, Decision::wake_by)
+    read_again.into_iter().fold(run(seen, memory, epoch), Decision::wake_by)
 }
 
 /// Makes Postgres the primary, or keeps it running.

@@ -4,9 +4,11 @@
 pub(crate) mod callbacks;
 mod certificates;
 pub(crate) mod configuration;
+mod cut_off;
 pub(crate) mod decisions;
 pub(crate) mod execute;
 pub(crate) mod failsafe;
+mod host_contact;
 pub(crate) mod leader_contact;
 pub(crate) mod leader_fencer;
 pub(crate) mod local_postgres;
@@ -28,7 +30,7 @@ use std::time::Duration;
 
 use api::client::RestClient;
 use api::status::NodeStatus;
-use coordinator::{JobOutcome, RequestedAction, Task, decide, is_cut_off};
+use coordinator::{JobOutcome, RequestedAction, Task, decide};
 use dcs::Moment;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -40,6 +42,7 @@ use crate::log;
 use crate::log::retries::Retries;
 use crate::node::callbacks::Callbacks;
 use crate::node::configuration::Configuration;
+use crate::node::cut_off::CutOffWatch;
 use crate::node::decisions::Decisions;
 use crate::node::failsafe::{Failsafe, Promises};
 use crate::node::leader_contact::LeaderContact;
@@ -90,6 +93,7 @@ pub struct BackgroundWork {
 pub struct MemberConnections {
     pub(crate) peers: Peers,
     pub(crate) leader_contact: LeaderContact,
+    cut_off: CutOffWatch,
 }
 
 /// The operator's commands that run when the server changes.
@@ -138,6 +142,8 @@ impl Node {
         let mut background = parts.background;
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
+        let (cut_off, checks) = CutOffWatch::new(parts.store.dcs.clone(), publisher.status.clone());
+        background.spawn(checks);
         background.spawn(publisher.pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();
         background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
@@ -146,6 +152,7 @@ impl Node {
             members: MemberConnections {
                 peers: Peers::new(client.clone(), &settings.node.scope, members),
                 leader_contact,
+                cut_off,
             },
             config,
             store: parts.store,
@@ -228,8 +235,7 @@ impl Node {
         self.begin_due_restart();
         let observation = self.observe().await;
         self.let_fencer_answer(&observation);
-        self.members.leader_contact.cut_off =
-            is_cut_off(&observation).unwrap_or(self.members.leader_contact.cut_off);
+        self.members.cut_off.update(&observation);
         let decision = decide(&observation, self.decisions.memory.clone());
         self.jobs.outcome = None;
         let memory = std::mem::replace(&mut self.decisions.memory, decision.memory.clone());

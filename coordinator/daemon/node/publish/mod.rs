@@ -181,7 +181,8 @@ impl Node {
                 failsafe_until: self.failsafe.until(lease.leading().map(|held| held.epoch)),
                 watchdog_failed: self.lease.flags.fencer.without_watchdog().is_some()
                     || self.lease.flags.fencer.without_firewall().is_some(),
-                cut_off: self.members.leader_contact.cut_off,
+                // `CutOffWatch` sets it.
+                cut_off: self.publisher.status.borrow().failover.cut_off,
                 silent_leader_epoch: self.silent_leader_epoch(&view),
             },
             retrying: self.retrying(now),

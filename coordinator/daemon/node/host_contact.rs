@@ -1,0 +1,292 @@
+//! Finds out whether other hosts answer. Several times in one `failure_timeout` it opens a connection to a
+//! host's REST port, and to its Postgres port if that takes long. The kernel accepts connections, so a busy
+//! or frozen member is not silent.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use dcs::{Member, Moment, format_duration};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use crate::os::url::rest_address;
+
+/// Attempts within one `failure_timeout`.
+pub const ATTEMPTS: u32 = 4;
+/// Unanswered attempts that are remembered. Only the first one counts.
+const REMEMBERED: usize = 16;
+
+/// How long a silence that has ended makes the timeout longer.
+const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(3600);
+/// The timeout grows to at most this many times `failure_timeout`. A longer silence is an outage,
+/// and says nothing about the network.
+const LONGEST: u32 = 4;
+
+/// The longest silence of the last hour after which the hosts answered again.
+#[derive(Debug, Default)]
+struct MeasuredSilence {
+    length: Duration,
+    ended: Moment,
+}
+
+impl MeasuredSilence {
+    /// Notes a silence that has ended. Returns true if the timeout is now much longer.
+    fn note(&mut self, length: Duration, now: Moment, failure_timeout: Duration) -> bool {
+        let before = self.timeout(now, failure_timeout);
+        if length * 2 >= before && length < failure_timeout * LONGEST {
+            *self = Self { length, ended: now };
+        }
+        self.timeout(now, failure_timeout) > before + failure_timeout / ATTEMPTS
+    }
+
+    /// Returns the timeout in force: twice the measured silence, and at least `failure_timeout`.
+    fn timeout(&self, now: Moment, failure_timeout: Duration) -> Duration {
+        let length = if now.since(self.ended) < MEASUREMENT_LIFETIME { self.length } else { Duration::ZERO };
+        (length * 2).clamp(failure_timeout, failure_timeout * LONGEST)
+    }
+}
+
+/// A host and a port.
+type HostAndPort = (String, u16);
+
+/// The two addresses of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostPorts {
+    /// Its REST API.
+    pub rest: HostAndPort,
+    /// Its Postgres.
+    pub postgres: HostAndPort,
+}
+
+impl HostPorts {
+    /// Reads the addresses from a member record. `None` if one is missing.
+    pub fn of(member: &Member) -> Option<Self> {
+        let rest = member.api_url.as_deref().and_then(rest_address)?;
+        let postgres = member.conn_url.as_deref().and_then(coordinator::address)?;
+        Some(Self { rest, postgres })
+    }
+}
+
+/// The hosts to which connections are opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContactTarget {
+    /// Their name in the log.
+    pub name: String,
+    /// Their addresses.
+    pub hosts: Vec<HostPorts>,
+    /// They count as silent while fewer than this answer.
+    pub needed: usize,
+    /// The setting of the cluster.
+    pub failure_timeout: Duration,
+}
+
+/// The connection attempts to a target, and their result. Clones share both.
+#[derive(Clone)]
+pub struct HostContact {
+    target: watch::Sender<Option<ContactTarget>>,
+    /// When the first attempt began that got no connection, plus the time by which the timeout has
+    /// grown.
+    silent_since: watch::Receiver<Option<Moment>>,
+}
+
+impl HostContact {
+    /// Starts without a target. The returned future must run as long as the daemon.
+    pub fn new() -> (Self, impl Future<Output = ()> + Send + use<>) {
+        let (target, wanted) = watch::channel(None);
+        let (publish, silent_since) = watch::channel(None);
+        (Self { target, silent_since }, run(wanted, publish))
+    }
+
+    /// Sets the target. A different one is not silent at first.
+    pub fn watch(&self, wanted: Option<ContactTarget>) {
+        self.target.send_if_modified(|target| {
+            let differs = *target != wanted;
+            *target = wanted;
+            differs
+        });
+    }
+
+    /// Returns since when the target is silent, and its `failure_timeout`. A silence is reported after half
+    /// of that time.
+    pub fn silence(&mut self) -> Option<(Moment, Duration)> {
+        let since = *self.silent_since.borrow_and_update();
+        since.zip(self.target.borrow().as_ref().map(|target| target.failure_timeout))
+    }
+
+    /// Returns when the silence has changed since the last call of [`Self::silence`].
+    pub async fn changed(&mut self) {
+        if self.silent_since.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+async fn run(
+    mut wanted: watch::Receiver<Option<ContactTarget>>,
+    silent_since: watch::Sender<Option<Moment>>,
+) {
+    loop {
+        let target = wanted.borrow_and_update().clone();
+        silent_since.send_if_modified(|since| since.take().is_some());
+        let watched = async {
+            match &target {
+                Some(target) => watch_hosts(target, &silent_since).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = watched => {}
+            changed = wanted.changed() => if changed.is_err() {
+                // The node has ended, and so will the daemon.
+                std::future::pending::<()>().await;
+            },
+        }
+    }
+}
+
+/// Opens connections without end, and publishes since when too few were accepted.
+async fn watch_hosts(target: &ContactTarget, silent_since: &watch::Sender<Option<Moment>>) {
+    let pause = target.failure_timeout / ATTEMPTS;
+    let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
+    let mut unanswered: VecDeque<Moment> = VecDeque::new();
+    let (mut last, mut measured) = (Moment::now(), MeasuredSilence::default());
+    let mut ticks = interval(pause);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            Some(Ok((began, reached))) = attempts.join_next() => if reached {
+                let now = Moment::now();
+                // If this process stood still, the time says nothing about the network.
+                let first = unanswered.front().filter(|_| now.since(last) <= pause * 2);
+                let length = first.map(|first| now.since(*first)).unwrap_or_default();
+                if measured.note(length, now, target.failure_timeout) {
+                    tracing::warn!(
+                        "failure_timeout is too short for this network: {} was silent for {} and then answered; for one hour \
+                         this node waits {}",
+                        target.name,
+                        format_duration(&length),
+                        format_duration(&measured.timeout(now, target.failure_timeout))
+                    );
+                }
+                unanswered.retain(|at| *at > began);
+            },
+            _ = ticks.tick() => {
+                let now = Moment::now();
+                if now.since(last) > pause * 2 {
+                    // This process stood still, so its attempts say nothing about the hosts.
+                    attempts.abort_all();
+                    unanswered.clear();
+                }
+                last = now;
+                if unanswered.len() < REMEMBERED {
+                    unanswered.push_back(now);
+                }
+                let target = target.clone();
+                attempts.spawn(async move { (now, are_enough_reached(&target).await) });
+            }
+        }
+        let longer = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
+        let first = unanswered.front().map(|first| *first + longer);
+        let since = first.filter(|first| Moment::now().since(*first) >= target.failure_timeout / 2);
+        silent_since.send_if_modified(|known| std::mem::replace(known, since) != since);
+    }
+}
+
+/// True if enough hosts answer. The hosts beyond that number are only tried if the first ones are slow,
+/// because each connection costs CPU time on an idle cluster.
+async fn are_enough_reached(target: &ContactTarget) -> bool {
+    let failure_timeout = target.failure_timeout;
+    let mut attempts = JoinSet::new();
+    for (index, host) in target.hosts.iter().cloned().enumerate() {
+        let is_spare = index >= target.needed;
+        attempts.spawn(async move {
+            if is_spare {
+                sleep(failure_timeout / ATTEMPTS / 4).await;
+            }
+            is_reached(&host, failure_timeout).await
+        });
+    }
+    let mut reached = 0;
+    while reached < target.needed {
+        let Some(attempt) = attempts.join_next().await else { return false };
+        reached += usize::from(attempt.unwrap_or(true));
+    }
+    true
+}
+
+/// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
+async fn is_reached(host: &HostPorts, failure_timeout: Duration) -> bool {
+    let time_limit = failure_timeout * 2;
+    let rest = async { timeout(time_limit, accepts(&host.rest)).await.unwrap_or(false) };
+    let postgres = async {
+        sleep(failure_timeout / ATTEMPTS).await;
+        timeout(time_limit, accepts(&host.postgres)).await.unwrap_or(false)
+    };
+    let (mut rest, mut postgres) = (pin!(rest), pin!(postgres));
+    tokio::select! {
+        reached = &mut rest => reached || postgres.await,
+        reached = &mut postgres => reached || rest.await,
+    }
+}
+
+/// True if the port accepts a connection. An error of this host, or of its name service, says
+/// nothing about the other host.
+async fn accepts((host, port): &HostAndPort) -> bool {
+    use std::io::ErrorKind::{
+        ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut,
+    };
+    let Ok(Ok(addresses)) = timeout(Duration::from_secs(1), lookup_host((host.as_str(), *port))).await else {
+        return true;
+    };
+    for address in addresses {
+        match TcpStream::connect(address).await.map_err(|error| error.kind()) {
+            Err(
+                ConnectionAborted | ConnectionRefused | ConnectionReset | HostUnreachable
+                | NetworkUnreachable | TimedOut,
+            ) => {}
+            Ok(_) | Err(_) => return true,
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a panic is a failed test, in its helpers too")]
+
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn the_timeout_follows_the_silences_that_ended() {
+        let (second, now) = (Duration::from_secs(1), Moment::default() + MEASUREMENT_LIFETIME * 2);
+        let mut measured = MeasuredSilence::default();
+        assert!(!measured.note(second / 4, now, second));
+        assert!(!measured.note(second * 30, now, second), "an outage");
+        assert_eq!(measured.timeout(now, second), second);
+        assert!(measured.note(second * 3 / 4, now, second));
+        assert!(!measured.note(second * 3 / 4, now, second), "it is logged once");
+        assert!(!measured.note(second / 100, now, second));
+        assert_eq!(measured.timeout(now, second), second * 3 / 2);
+        assert!(measured.note(second * 3, now, second));
+        assert_eq!(measured.timeout(now, second), second * LONGEST);
+        assert_eq!(measured.timeout(now + MEASUREMENT_LIFETIME, second), second);
+    }
+
+    #[tokio::test]
+    async fn any_hosts_can_make_the_needed_number() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = |port| HostPorts { rest: ("127.0.0.1".into(), port), postgres: ("127.0.0.1".into(), port) };
+        let hosts = vec![at(1), at(listener.local_addr().unwrap().port()), at(1)];
+        for (needed, expected) in [(0, true), (1, true), (2, false)] {
+            let failure_timeout = Duration::from_millis(400);
+            let target = ContactTarget { name: String::new(), hosts: hosts.clone(), needed, failure_timeout };
+            assert_eq!(are_enough_reached(&target).await, expected, "{needed}");
+        }
+    }
+}
