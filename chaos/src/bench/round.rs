@@ -106,8 +106,11 @@ async fn pgbouncer(program: HaProgram, cluster: &Cluster) -> anyhow::Result<PgBo
     Ok(bouncer)
 }
 
-/// Measures the resource use of an idle cluster, per minute.
+/// Measures the resource use of an idle cluster, per minute. HAProxy is stopped meanwhile, because its health
+/// checks would be most of the CPU time. They are measured on their own.
 async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()> {
+    let haproxy = cluster.haproxy.as_ref().context("the cluster has no HAProxy")?.pid;
+    process::signal(haproxy, Signal::STOP);
     tokio::time::sleep(IDLE_DELAY).await;
     let minutes = IDLE_DURATION.as_secs_f64() / 60.0;
     let pids: Vec<i32> = cluster.nodes.iter().filter_map(ClusterNode::pid).collect();
@@ -121,6 +124,7 @@ async fn idle(cluster: &Cluster, taken: &mut Measurements) -> anyhow::Result<()>
     let first = written();
     tokio::time::sleep(IDLE_DURATION).await;
     let (after, later) = (usage(), cluster.store.revision().await?);
+    process::signal(haproxy, Signal::CONT);
     for (before, after) in first.iter().zip(written()) {
         taken.add(IdleMetric::Written, after.saturating_sub(*before) as f64 / 1024.0 / minutes);
     }
@@ -223,8 +227,9 @@ fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> Client
     let acked = || journal.inserts.iter().filter(|insert| insert.outcome == AttemptOutcome::Ok);
     let lost = acked().filter(|insert| !present.contains(&insert.id)).count();
     ClientImpact {
-        outage: outage(journal, ROUTED, from),
-        direct: outage(journal, DIRECT, from),
+        outage: outage(journal, Some(ROUTED), from),
+        direct: outage(journal, Some(DIRECT), from),
+        any_client: outage(journal, None, from),
         lost,
         overlap: Duration::from_micros(single_writer::overlap_of(&journal.inserts)),
         errors: 0,
@@ -232,9 +237,11 @@ fn impact(journal: &ClientHistory, from: u64, present: &BTreeSet<i64>) -> Client
     }
 }
 
-/// The longest time without an acknowledgement for one client that ended after `from`.
-fn outage(journal: &ClientHistory, client: u16, from: u64) -> Duration {
-    let own = |insert: &&Insert| insert.client == client && insert.outcome == AttemptOutcome::Ok;
+/// The longest time without an acknowledgement that ended after `from`, for one client or for all together.
+fn outage(journal: &ClientHistory, client: Option<u16>, from: u64) -> Duration {
+    let own = |insert: &&Insert| {
+        client.is_none_or(|client| insert.client == client) && insert.outcome == AttemptOutcome::Ok
+    };
     let mut times: Vec<u64> = journal.inserts.iter().filter(own).map(|insert| insert.when.to).collect();
     times.sort_unstable();
     let gaps = times.windows(2).filter_map(|pair| match pair {
@@ -271,6 +278,7 @@ mod tests {
         let present = BTreeSet::from([1, 2, 3, 4, 5, 7]);
         let impact = impact(&journal, 10 * second, &present);
         assert_eq!((impact.outage, impact.lost), (Duration::from_secs(3), 1));
+        assert_eq!((impact.direct, impact.any_client), (Duration::ZERO, Duration::from_secs(3)));
         assert_eq!(impact.overlap, Duration::from_millis(499));
     }
 }

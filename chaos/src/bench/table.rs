@@ -16,6 +16,9 @@ pub struct ClientImpact {
     /// The same for a client that connects to the first server that accepts writes, even an old
     /// primary.
     pub direct: Duration,
+    /// The longest time in which no server confirmed a write. A single client may wait longer, until its own
+    /// timeout, for a commit on an old primary.
+    pub any_client: Duration,
     /// Acknowledged rows of all clients that are missing at the end.
     pub lost: usize,
     /// How long two servers accepted writes at the same time.
@@ -29,11 +32,11 @@ pub struct ClientImpact {
 impl std::fmt::Display for ClientImpact {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (outage, overlap) = (self.outage.as_secs_f64(), self.overlap.as_secs_f64());
-        let direct = self.direct.as_secs_f64();
+        let (direct, any_client) = (self.direct.as_secs_f64(), self.any_client.as_secs_f64());
         write!(
             f,
-            "writes out {outage:.2} s (direct {direct:.2} s), {} rows lost, {overlap:.2} s of two writers; \
-             behind PgBouncer {} errors, longest wait {:.2} s",
+            "writes out {outage:.2} s (direct {direct:.2} s, any client {any_client:.2} s), {} rows lost, \
+             {overlap:.2} s of two writers; behind PgBouncer {} errors, longest wait {:.2} s",
             self.lost,
             self.errors,
             self.wait.as_secs_f64()
@@ -147,11 +150,11 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
     for (program, _) in taken {
         let _infallible = write!(
             text,
-            " {program}: writes out, s | direct | rows lost | two writers, s | PgBouncer: errors | wait, s |"
+            " {program}: writes out, s | direct | any client | rows lost | two writers, s | PgBouncer: errors | wait, s |"
         );
     }
     text.push_str("\n|---|");
-    text.push_str(&"---|---|---|---|---|---|".repeat(taken.len()));
+    text.push_str(&"---|---|---|---|---|---|---|".repeat(taken.len()));
     text.push('\n');
     for case in BenchCase::ALL {
         let counts: Vec<usize> =
@@ -168,7 +171,7 @@ fn faults(taken: &[(HaProgram, Measurements)]) -> String {
 
 fn cells(impact: &[ClientImpact]) -> String {
     if impact.is_empty() {
-        return " – | – | – | – | – | – |".to_owned();
+        return " – |".repeat(7);
     }
     let lost = impact.iter().map(|impact| impact.lost).max().unwrap_or_default();
     let overlap = impact.iter().map(|impact| impact.overlap).max().unwrap_or_default();
@@ -179,7 +182,8 @@ fn cells(impact: &[ClientImpact]) -> String {
     let (routed, direct) = (outages(impact, |impact| impact.outage), outages(impact, |impact| impact.direct));
     let errors = impact.iter().map(|impact| impact.errors).max().unwrap_or_default();
     let wait = outages(impact, |impact| impact.wait);
-    format!(" {routed} | {direct} | {lost} | {overlap} | {errors} | {wait} |")
+    let any_client = outages(impact, |impact| impact.any_client);
+    format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {errors} | {wait} |")
 }
 
 /// The median, followed by the worst value in brackets.
@@ -200,6 +204,7 @@ mod tests {
         let impact = |outage, lost, overlap| ClientImpact {
             outage: Duration::from_millis(outage),
             direct: Duration::from_millis(outage / 10),
+            any_client: Duration::from_millis(outage / 100),
             lost,
             overlap: Duration::from_millis(overlap),
             errors: lost,
@@ -215,7 +220,7 @@ mod tests {
         other.impact.insert(BenchCase::DaemonFrozen, vec![impact(20_000, 7, 12_500)]);
         let taken = [(HaProgram::Matriarch, one), (HaProgram::Patroni, other)];
         let text = tables(&taken, "nothing");
-        let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 7 | 12.50 | 7 | 20.00 (20.00) |";
+        let row = "| the leader's daemon frozen for 30 s (1) | 1.00 (5.00) | 0.10 (0.50) | 0.01 (0.05) | 3 | 0 | 3 | 1.00 (5.00) | 20.00 (20.00) | 2.00 (2.00) | 0.20 (0.20) | 7 | 12.50 | 7 | 20.00 (20.00) |";
         assert!(text.contains(row), "{text}");
         assert!(text.contains("KiB per minute | 2 | – |"), "{text}");
         assert!(!text.contains("postmaster killed"), "{text}");

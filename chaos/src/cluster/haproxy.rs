@@ -17,6 +17,8 @@ pub struct Haproxy {
     pub write: SocketAddr,
     /// The address for reads.
     pub read: SocketAddr,
+    /// Its process ID.
+    pub pid: i32,
 }
 
 impl Haproxy {
@@ -32,9 +34,9 @@ impl Haproxy {
         std::fs::write(&file, configuration(nodes, net))?;
         let log = own.join("log");
         let args = ["-db".to_owned(), "-f".to_owned(), file.display().to_string()];
-        process::spawn(&Launch { program, args: &args, env: &[], dir: &own, log: &log, user })?;
+        let child = process::spawn(&Launch { program, args: &args, env: &[], dir: &own, log: &log, user })?;
         let at = |port| SocketAddr::from((net.address(5), port));
-        Ok(Self { write: at(POSTGRES), read: at(READ) })
+        Ok(Self { write: at(POSTGRES), read: at(READ), pid: child.id().cast_signed() })
     }
 }
 

@@ -8,6 +8,7 @@ use chaos::cluster::pgbouncer::{PgBouncer, section};
 use chaos::cluster::sql::SqlSession;
 use chaos::workload::applications::{ApplicationKind, Applications};
 use chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -120,7 +121,7 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     let clients = PooledClients::start(leader, &[bouncer.address]).await;
     let open = hold_open(&bouncer).await;
     let (body, mut asked) = (json!({"leader": leader.name}), JoinSet::new());
-    let rest = leader.rest;
+    let (rest, began) = (leader.rest, Moment::now());
     asked.spawn(async move {
         // The daemon dies before it can answer.
         let _ = chaos::cluster::http::request(rest, "POST", "/switchover", Some(&body.to_string()), TIMEOUT)
@@ -128,6 +129,8 @@ async fn another_member_ends_the_pause_of_a_dead_daemon() {
     });
     let paused = until(TIMEOUT, "the pause", async || Ok(bouncer.is_paused().await?.then_some(())));
     cluster.explain(paused.await).unwrap();
+    let delay = Moment::now().since(began);
+    assert!(delay >= Duration::from_secs(1), "clients were paused behind a long transaction after {delay:?}");
     leader.kill_coordinator();
     open.rows("commit", STATEMENT).await.unwrap();
     clients.work().await;

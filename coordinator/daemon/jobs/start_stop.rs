@@ -367,7 +367,7 @@ async fn shut_down_with(context: &JobContext, mode: StopMode, how: ShutdownMode)
                 .await;
             }
             if mode == StopMode::Handover {
-                context.pgbouncers.pause(context.refusable).await?;
+                context.pgbouncers.pause(context.refusable, context.session.as_deref()).await?;
             }
             let halted = start_stop::stop(&settings.paths, postmaster, how, time_limit).await?;
             if let Some(why) = halted.killed {

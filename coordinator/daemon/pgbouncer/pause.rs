@@ -4,10 +4,19 @@
 use std::time::Duration;
 
 use config::{Address, PgBouncerConfig};
+use dcs::Moment;
 use tokio::task::JoinSet;
 
 use super::console::{Console, ConsoleError};
 use super::{LocalServerRole, PgBouncers};
+use crate::postgres::PostgresSession;
+
+/// A transaction that has been open for this time counts as long.
+const LONG_TRANSACTION: Duration = Duration::from_millis(20);
+/// The pause begins at most this much later because of long transactions.
+const LONGEST_DELAY: Duration = Duration::from_secs(1);
+/// How often the server is asked for long transactions. A client may begin its next one within milliseconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The stop was refused, because clients kept transactions open (`on_transaction_timeout`).
 #[derive(Debug, thiserror::Error)]
@@ -19,12 +28,16 @@ pub struct OpenTransactions(Duration);
 impl PgBouncers {
     /// Lets the clients of all PgBouncers wait, if the local server is the primary. A PgBouncer that
     /// cannot be paused is only logged: its clients get errors. The pause ends when a server takes
-    /// writes, also if this one just goes on.
+    /// writes, also if this one just goes on. `session` leads to the local server.
     ///
     /// # Errors
     /// [`OpenTransactions`] after `transaction_timeout`, if the settings say so and the stop is
     /// `refusable`.
-    pub async fn pause(&self, refusable: bool) -> Result<(), OpenTransactions> {
+    pub async fn pause(
+        &self,
+        refusable: bool,
+        session: Option<&PostgresSession>,
+    ) -> Result<(), OpenTransactions> {
         let state = self.state.borrow().clone();
         let is_primary = matches!(state.server, LocalServerRole::Primary | LocalServerRole::Stopping);
         let Some(config) = state.config.filter(|_| is_primary) else { return Ok(()) };
@@ -44,6 +57,9 @@ impl PgBouncers {
                 Ok(consoles) => ready.push((address, consoles)),
                 Err(error) => warn_not_paused(&address, &error),
             }
+        }
+        if let Some(session) = session.filter(|_| !ready.is_empty()) {
+            wait_for_long_transactions(session).await;
         }
         self.state.send_modify(|state| state.become_server(LocalServerRole::Stopping));
         let (mut pausing, limit) = (JoinSet::new(), config.transaction_timeout);
@@ -69,6 +85,27 @@ impl PgBouncers {
                 Ok(())
             }
         }
+    }
+}
+
+/// Returns at a moment without a long transaction, or after [`LONGEST_DELAY`]. Clients work meanwhile. In the
+/// pause, all of them would wait until the last transaction has ended.
+async fn wait_for_long_transactions(session: &PostgresSession) {
+    let query = format!(
+        "SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
+         AND xact_start < pg_catalog.now() - interval '{} ms' LIMIT 1",
+        LONG_TRANSACTION.as_millis()
+    );
+    let began = Moment::now();
+    let mut has_seen_long = false;
+    while Moment::now().since(began) < LONGEST_DELAY {
+        let Ok(long) = session.simple(&query).await else { return };
+        // At first, a long transaction may have just begun.
+        if long.is_empty() && (has_seen_long || Moment::now().since(began) > LONG_TRANSACTION) {
+            return;
+        }
+        has_seen_long |= !long.is_empty();
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
