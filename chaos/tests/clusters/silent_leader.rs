@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use chaos::cluster::hosts::{HostKind, netns};
+use chaos::fault::{self, Fault, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault};
 use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use dcs::Moment;
@@ -131,4 +133,37 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     answers(&cluster, leader, 200).await;
     leader.sql("create table after_the_cut ()").await.unwrap();
     assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
+}
+
+/// F53: the network comes back before the old lease ends. The old leader then reaches the members again, but they
+/// have replaced it.
+#[tokio::test]
+async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
+    if let Err(why) = netns::works().await {
+        return eprintln!("not tested: {why:#}");
+    }
+    let spec = Spec::new(HaProgram::Matriarch, 3).with_hosts(HostKind::Namespaces);
+    let faulted = FaultedCluster::new(start(spec).await.unwrap());
+    let cluster = &faulted.cluster;
+    let old = cluster.roles().await.unwrap().0;
+    let fault = Fault::Partition(Partition::Isolate);
+    let cut = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
+    let InjectedFault::Hit { undo, .. } = fault::inject(&faulted, &cut).await.unwrap() else {
+        panic!("no leader was cut off")
+    };
+    answers(cluster, old, 503).await;
+    let next = cluster.explain(cluster.wait_leader(&[&old.name], TIMEOUT).await).unwrap();
+    let rejoined = async {
+        fault::undo(&faulted, undo).await.unwrap();
+        cluster.explain(cluster.wait_streaming(old, next, TIMEOUT * 2).await).unwrap();
+    };
+    let claims_to_lead = async {
+        while old.code("/primary").await != 200 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! {
+        () = rejoined => {}
+        () = claims_to_lead => panic!("two members answer 200 on /primary\n{}", cluster.report()),
+    }
 }

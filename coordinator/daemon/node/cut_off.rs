@@ -6,11 +6,10 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::status::NodeStatus;
 use coordinator::Observation;
-use dcs::{Dcs, Moment};
+use dcs::{Dcs, Epoch, Moment};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +18,8 @@ use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts};
 /// The leader's connection attempts to the other members.
 pub struct CutOffWatch {
     members: HostContact,
+    /// The epoch in which this node leads, while the members may replace it.
+    epoch: watch::Sender<Option<Epoch>>,
 }
 
 impl CutOffWatch {
@@ -26,15 +27,22 @@ impl CutOffWatch {
     /// `status` itself, because the main loop may wait for the store at that time.
     pub fn new(dcs: Dcs, status: watch::Sender<Arc<NodeStatus>>) -> (Self, impl Future<Output = ()> + use<>) {
         let (members, attempts) = HostContact::new();
-        let checks = check_store_while_members_are_silent(members.clone(), dcs, status);
-        (Self { members }, async {
+        let (epoch, leading) = watch::channel(None);
+        let checks = run(leading, members.clone(), dcs, status);
+        (Self { members, epoch }, async {
             tokio::join!(attempts, checks);
         })
     }
 
     /// Watches the other members while they may replace this node.
     pub fn update(&self, seen: &Observation) {
-        self.members.watch(coordinator::is_replaceable(seen).then(|| majority(seen)));
+        if !seen.holds_lease() && seen.lease.is_some_and(|held| seen.now < held.soft) {
+            // The store shows another leader. The 503 must stay until this node has given up its lease.
+            return;
+        }
+        let epoch = seen.lease.filter(|_| coordinator::is_replaceable(seen)).map(|held| held.epoch);
+        self.members.watch(epoch.map(|_| majority(seen)));
+        self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 }
 
@@ -52,54 +60,56 @@ fn majority(seen: &Observation) -> ContactTarget {
     }
 }
 
-/// A leader that has only lost its standbys stays the primary. So the store decides.
-async fn check_store_while_members_are_silent(
+/// Starts the checks again for each epoch.
+async fn run(
+    mut leading: watch::Receiver<Option<Epoch>>,
     mut members: HostContact,
     dcs: Dcs,
     status: watch::Sender<Arc<NodeStatus>>,
 ) {
     loop {
-        let silence = members.silence();
-        let checks = async {
-            match silence {
-                Some((since, failure_timeout)) => check_store(&dcs, since, failure_timeout, &status).await,
-                None => std::future::pending().await,
-            }
-        };
-        let ended = async {
-            while members.silence().is_some() == silence.is_some() {
-                members.changed().await;
-            }
-        };
+        let epoch = *leading.borrow_and_update();
+        publish(&status, false);
         tokio::select! {
-            () = checks => {}
-            () = ended => publish(&status, false),
+            () = check_store(epoch.unwrap_or_default(), &mut members, &dcs, &status), if epoch.is_some() => {}
+            Ok(()) = leading.changed() => {}
+            // The node has ended, and so will the daemon.
+            else => std::future::pending().await,
         }
     }
 }
 
-/// Reads the store again and again. This node is cut off while the last answer is older than `failure_timeout`.
+/// Reads the leader key while the members are silent, because a leader that has only lost its standbys stays the
+/// primary. Once this node is cut off, only that key ends it: the members may have replaced this node meanwhile.
 async fn check_store(
+    epoch: Epoch,
+    members: &mut HostContact,
     dcs: &Dcs,
-    members_silent_since: Moment,
-    failure_timeout: Duration,
     status: &watch::Sender<Arc<NodeStatus>>,
 ) {
-    let pause = failure_timeout / host_contact::ATTEMPTS;
-    let mut limit = Moment::now().until(members_silent_since + failure_timeout).max(pause);
+    let mut confirmed_at = Moment::default();
     loop {
-        let mut answered = pin!(async {
-            while dcs.load().await.is_err() {
+        let Some((since, failure_timeout)) = members.silence() else {
+            members.changed().await;
+            continue;
+        };
+        let pause = failure_timeout / host_contact::ATTEMPTS;
+        let limit = Moment::now().until(since.max(confirmed_at) + failure_timeout).max(pause);
+        let mut confirmed = pin!(async {
+            while !dcs.load().await.is_ok_and(|view| view.leader.is_some_and(|key| key.epoch == epoch)) {
                 sleep(pause).await;
             }
         });
-        if timeout(limit, &mut answered).await.is_err() {
+        if timeout(limit, &mut confirmed).await.is_err() {
+            if members.silence().is_none() {
+                continue;
+            }
             publish(status, true);
-            answered.await;
+            confirmed.await;
             publish(status, false);
         }
         sleep(pause).await;
-        limit = failure_timeout;
+        confirmed_at = Moment::now();
     }
 }
 
