@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use chaos::cluster::hosts::{HostKind, netns};
-use chaos::fault::{self, Fault, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault};
+use chaos::fault::{
+    self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
+};
 use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use dcs::Moment;
@@ -135,8 +137,8 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }
 
-/// F53: the network comes back before the old lease ends. The old leader then reaches the members again, but they
-/// have replaced it.
+/// F53: the network comes back before the old lease ends. The old leader reaches the members before the
+/// store, so it does not know yet that they have replaced it.
 #[tokio::test]
 async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
     if let Err(why) = netns::works().await {
@@ -148,13 +150,19 @@ async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
     let old = cluster.roles().await.unwrap().0;
     let fault = Fault::Partition(Partition::Isolate);
     let cut = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
-    let InjectedFault::Hit { undo, .. } = fault::inject(&faulted, &cut).await.unwrap() else {
+    let InjectedFault::Hit { undo: FaultRepair::Mend(cut), .. } =
+        fault::inject(&faulted, &cut).await.unwrap()
+    else {
         panic!("no leader was cut off")
     };
     answers(cluster, old, 503).await;
     let next = cluster.explain(cluster.wait_leader(&[&old.name], TIMEOUT).await).unwrap();
     let rejoined = async {
-        fault::undo(&faulted, undo).await.unwrap();
+        cluster.store.freeze().unwrap();
+        faulted.repair(cut).await.unwrap();
+        // In this time it reaches the members several times.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.store.thaw();
         cluster.explain(cluster.wait_streaming(old, next, TIMEOUT * 2).await).unwrap();
     };
     let claims_to_lead = async {
