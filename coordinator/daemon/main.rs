@@ -167,8 +167,9 @@ fn config_file(given: Option<PathBuf>) -> Option<PathBuf> {
 fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32> {
     startup::install_tls_provider()?;
     os::malloc::use_one_arena();
+    // Threads start only when needed. A name service that hangs keeps many, and reads of the disk need one too.
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
+        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(128).build()?;
     let code = runtime.block_on(program);
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     code

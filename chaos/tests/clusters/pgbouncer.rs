@@ -215,7 +215,7 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
 }
 
 /// Waits until a new client of PgBouncer reaches the server of this node.
-async fn wait_for_server(cluster: &Cluster, bouncer: &PgBouncer, node: &ClusterNode) {
+pub async fn wait_for_server(cluster: &Cluster, bouncer: &PgBouncer, node: &ClusterNode) {
     const ONE_TRY: Duration = Duration::from_secs(3);
     let reached = until(TIMEOUT, "the server behind PgBouncer", async || {
         let rows = SqlSession::open(bouncer.address, ONE_TRY)

@@ -4,14 +4,18 @@
 use std::time::Duration;
 
 use chaos::cluster::hosts::{HostKind, netns};
+use chaos::cluster::pgbouncer::{self, PgBouncer};
 use chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
+    partition,
 };
 use chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
 use dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::pgbouncer::{configure, wait_for_server};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -137,32 +141,47 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }
 
-/// F53: the network comes back before the old lease ends. The old leader reaches the members before the
-/// store, so it does not know yet that they have replaced it.
-#[tokio::test]
-async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
+/// Starts a cluster whose network can be cut. `None` without root.
+async fn start_in_namespaces() -> Option<FaultedCluster> {
     if let Err(why) = netns::works().await {
-        return eprintln!("not tested: {why:#}");
+        eprintln!("not tested: {why:#}");
+        return None;
     }
     let spec = Spec::new(HaProgram::Matriarch, 3).with_hosts(HostKind::Namespaces);
-    let faulted = FaultedCluster::new(start(spec).await.unwrap());
+    Some(FaultedCluster::new(start(spec).await.unwrap()))
+}
+
+/// Cuts the leader off from the members and the store, until another one leads. Returns the old leader, the new
+/// one, and the number of the cut.
+async fn replace_leader(faulted: &FaultedCluster) -> (&ClusterNode, &ClusterNode, u32) {
     let cluster = &faulted.cluster;
     let old = cluster.roles().await.unwrap().0;
     let fault = Fault::Partition(Partition::Isolate);
     let cut = ScheduledFault { at_ms: 0, for_ms: 0, on: FaultTarget::Leader, fault };
-    let InjectedFault::Hit { undo: FaultRepair::Mend(cut), .. } =
-        fault::inject(&faulted, &cut).await.unwrap()
+    let InjectedFault::Hit { undo: FaultRepair::Mend(cut), .. } = fault::inject(faulted, &cut).await.unwrap()
     else {
         panic!("no leader was cut off")
     };
     answers(cluster, old, 503).await;
-    let next = cluster.explain(cluster.wait_leader(&[&old.name], TIMEOUT).await).unwrap();
+    (old, cluster.explain(cluster.wait_leader(&[&old.name], TIMEOUT).await).unwrap(), cut)
+}
+
+/// F53: the network comes back before the old lease ends. The old leader reaches the members before the
+/// store, so it does not know yet that they have replaced it.
+#[tokio::test]
+async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
+    let Some(faulted) = start_in_namespaces().await else { return };
+    let cluster = &faulted.cluster;
+    let (old, next, cut) = replace_leader(&faulted).await;
     let rejoined = async {
-        cluster.store.freeze().unwrap();
+        let index =
+            u8::try_from(cluster.nodes.iter().position(|node| node.name == old.name).unwrap()).unwrap();
+        let store = partition::cuts(Partition::StoreOnly, index, &faulted.all(), cluster.spec.etcd);
+        let store = faulted.cut(store).await.unwrap();
         faulted.repair(cut).await.unwrap();
         // In this time it reaches the members several times.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        cluster.store.thaw();
+        faulted.repair(store).await.unwrap();
         cluster.explain(cluster.wait_streaming(old, next, TIMEOUT * 2).await).unwrap();
     };
     let claims_to_lead = async {
@@ -174,4 +193,21 @@ async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
         () = rejoined => {}
         () = claims_to_lead => panic!("two members answer 200 on /primary\n{}", cluster.report()),
     }
+}
+
+/// PgBouncer restarts after the failover, and still reaches the old leader, whose lease has not ended.
+#[tokio::test]
+async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
+    let Some(faulted) = start_in_namespaces().await else { return };
+    let cluster = &faulted.cluster;
+    let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
+    configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;
+    let (old, next, _) = replace_leader(&faulted).await;
+    let told = |node: &ClusterNode| node.log().matches("leads its clients to").count();
+    let before = told(old);
+    drop(bouncer);
+    let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
+    wait_for_server(cluster, &bouncer, next).await;
+    cluster.wait_log(old, "demoting", TIMEOUT).await.unwrap();
+    assert_eq!(told(old), before, "{}", cluster.report());
 }

@@ -4,7 +4,6 @@
 //! Postgres keeps running until the lease ends, because the whole network may be down for only a moment.
 //! Commits that wait are not cancelled: other sessions would then see rows that no standby has.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use api::status::NodeStatus;
@@ -14,30 +13,35 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::node::host_contact::{self, ContactTarget, HostContact, HostPorts};
+use crate::node::publish::Publisher;
+use crate::pgbouncer::PgBouncers;
 
 /// The leader's connection attempts to the other members.
 pub struct CutOffWatch {
     members: HostContact,
     /// The epoch in which this node leads, while the members may replace it.
     epoch: watch::Sender<Option<Epoch>>,
+    status: watch::Receiver<Arc<NodeStatus>>,
 }
 
 impl CutOffWatch {
-    /// Starts without members. The returned future must run as long as the daemon. It writes its result into
-    /// `status` itself, because the main loop may wait for the store at that time.
-    pub fn new(dcs: Dcs, status: watch::Sender<Arc<NodeStatus>>) -> (Self, impl Future<Output = ()> + use<>) {
+    /// Starts without members. The returned future must run as long as the daemon. It publishes its result
+    /// itself, because the main loop may wait for the store at that time.
+    pub fn new(dcs: Dcs, publisher: &Publisher) -> (Self, impl Future<Output = ()> + use<>) {
         let (members, attempts) = HostContact::new();
         let (epoch, leading) = watch::channel(None);
-        let checks = run(leading, members.clone(), dcs, status);
-        (Self { members, epoch }, async {
+        let report =
+            CutOffReport { status: publisher.status.clone(), pgbouncers: publisher.pgbouncers.clone() };
+        let checks = run(leading, members.clone(), dcs, report);
+        (Self { members, epoch, status: publisher.status.subscribe() }, async {
             tokio::join!(attempts, checks);
         })
     }
 
     /// Watches the other members while they may replace this node.
     pub fn update(&self, seen: &Observation) {
-        if !seen.holds_lease() && seen.lease.is_some_and(|held| seen.now < held.soft) {
-            // The store shows another leader. The 503 must stay until this node has given up its lease.
+        if !seen.holds_lease() && self.status.borrow().lease.is_some() {
+            // The lease is lost. The 503 must stay until the status shows that too.
             return;
         }
         let epoch = seen.lease.filter(|_| coordinator::is_replaceable(seen)).map(|held| held.epoch);
@@ -65,13 +69,13 @@ async fn run(
     mut leading: watch::Receiver<Option<Epoch>>,
     mut members: HostContact,
     dcs: Dcs,
-    status: watch::Sender<Arc<NodeStatus>>,
+    report: CutOffReport,
 ) {
     loop {
         let epoch = *leading.borrow_and_update();
-        publish(&status, false);
+        report.publish(false);
         tokio::select! {
-            () = check_store(epoch.unwrap_or_default(), &mut members, &dcs, &status), if epoch.is_some() => {}
+            () = check_store(epoch.unwrap_or_default(), &mut members, &dcs, &report), if epoch.is_some() => {}
             Ok(()) = leading.changed() => {}
             // The node has ended, and so will the daemon.
             else => std::future::pending().await,
@@ -81,12 +85,7 @@ async fn run(
 
 /// Reads the leader key while the members are silent, because a leader that has only lost its standbys stays the
 /// primary. Once this node is cut off, only that key ends it: the members may have replaced this node meanwhile.
-async fn check_store(
-    epoch: Epoch,
-    members: &mut HostContact,
-    dcs: &Dcs,
-    status: &watch::Sender<Arc<NodeStatus>>,
-) {
+async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report: &CutOffReport) {
     let mut confirmed_at = Moment::default();
     loop {
         let Some((since, failure_timeout)) = members.silence() else {
@@ -95,36 +94,46 @@ async fn check_store(
         };
         let pause = failure_timeout / host_contact::ATTEMPTS;
         let limit = Moment::now().until(since.max(confirmed_at) + failure_timeout).max(pause);
-        let mut confirmed = pin!(async {
+        let confirmed = async || {
             while !dcs.load().await.is_ok_and(|view| view.leader.is_some_and(|key| key.epoch == epoch)) {
                 sleep(pause).await;
             }
-        });
-        if timeout(limit, &mut confirmed).await.is_err() {
+        };
+        if timeout(limit, confirmed()).await.is_err() {
             if members.silence().is_none() {
                 continue;
             }
-            publish(status, true);
-            confirmed.await;
-            publish(status, false);
+            report.publish(true);
+            // Read again, because a late answer to the first read may be older than the next leader.
+            confirmed().await;
+            report.publish(false);
         }
         sleep(pause).await;
         confirmed_at = Moment::now();
     }
 }
 
-/// Sets the result for the health checks, and logs a change.
-fn publish(status: &watch::Sender<Arc<NodeStatus>>, is_cut_off: bool) {
-    if status.borrow().failover.cut_off == is_cut_off {
-        return;
-    }
-    status.send_modify(|status| Arc::make_mut(status).failover.cut_off = is_cut_off);
-    if is_cut_off {
-        tracing::warn!(
-            "this leader reaches neither the store nor a majority of the members, so another member may replace it: \
-             /primary answers 503; check the network of this host"
-        );
-    } else if status.borrow().lease.is_some() {
-        tracing::info!("this leader is no longer cut off");
+/// The parts of the daemon that must know whether this node is cut off.
+struct CutOffReport {
+    status: watch::Sender<Arc<NodeStatus>>,
+    pgbouncers: PgBouncers,
+}
+
+impl CutOffReport {
+    /// Sets the result, and logs a change.
+    fn publish(&self, is_cut_off: bool) {
+        if self.status.borrow().failover.cut_off == is_cut_off {
+            return;
+        }
+        self.status.send_modify(|status| Arc::make_mut(status).failover.cut_off = is_cut_off);
+        self.pgbouncers.note_cut_off(is_cut_off);
+        if is_cut_off {
+            tracing::warn!(
+                "this leader reaches neither the store nor a majority of the members, so another member may replace it: \
+                 /primary answers 503; check the network of this host"
+            );
+        } else if self.status.borrow().lease.is_some() {
+            tracing::info!("this leader is no longer cut off");
+        }
     }
 }

@@ -2,7 +2,8 @@
 //! host's REST port, and to its Postgres port if that takes long. The kernel accepts connections, so a busy
 //! or frozen member is not silent.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use crate::os::url::rest_address;
 pub const ATTEMPTS: u32 = 4;
 /// Unanswered attempts that are remembered. Only the first one counts.
 const REMEMBERED: usize = 16;
+
+/// Pause between two lookups of the host names.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a silence that has ended makes the timeout longer.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(3600);
@@ -51,6 +55,9 @@ impl MeasuredSilence {
 
 /// A host and a port.
 type HostAndPort = (String, u16);
+
+/// The last addresses that the name service gave for each host name.
+type KnownAddresses = watch::Receiver<BTreeMap<String, Vec<IpAddr>>>;
 
 /// The two addresses of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,7 +140,10 @@ async fn run(
         silent_since.send_if_modified(|since| since.take().is_some());
         let watched = async {
             match &target {
-                Some(target) => watch_hosts(target, &silent_since).await,
+                Some(target) => {
+                    let (found, known) = watch::channel(BTreeMap::new());
+                    tokio::join!(look_up_names(target, &found), watch_hosts(target, &known, &silent_since));
+                }
                 None => std::future::pending().await,
             }
         };
@@ -147,8 +157,31 @@ async fn run(
     }
 }
 
+/// Looks up the host names again and again, one at a time, because a lookup that hangs keeps a thread. After a
+/// failure the old addresses stay: a host that is cut off does not reach its name service either.
+async fn look_up_names(target: &ContactTarget, found: &watch::Sender<BTreeMap<String, Vec<IpAddr>>>) {
+    let all = target.hosts.iter().flat_map(|host| [&host.rest.0, &host.postgres.0]);
+    let names: BTreeSet<&String> = all.filter(|name| name.parse::<IpAddr>().is_err()).collect();
+    if names.is_empty() {
+        return;
+    }
+    loop {
+        for name in &names {
+            if let Ok(addresses) = lookup_host((name.as_str(), 0)).await {
+                let addresses = addresses.map(|address| address.ip()).collect();
+                found.send_modify(|found| drop(found.insert((*name).clone(), addresses)));
+            }
+        }
+        sleep(LOOKUP_INTERVAL).await;
+    }
+}
+
 /// Opens connections without end, and publishes since when too few were accepted.
-async fn watch_hosts(target: &ContactTarget, silent_since: &watch::Sender<Option<Moment>>) {
+async fn watch_hosts(
+    target: &ContactTarget,
+    known: &KnownAddresses,
+    silent_since: &watch::Sender<Option<Moment>>,
+) {
     let pause = target.failure_timeout / ATTEMPTS;
     let mut attempts: JoinSet<(Moment, bool)> = JoinSet::new();
     let mut unanswered: VecDeque<Moment> = VecDeque::new();
@@ -185,8 +218,8 @@ async fn watch_hosts(target: &ContactTarget, silent_since: &watch::Sender<Option
                 if unanswered.len() < REMEMBERED {
                     unanswered.push_back(now);
                 }
-                let target = target.clone();
-                attempts.spawn(async move { (now, are_enough_reached(&target).await) });
+                let (target, known) = (target.clone(), known.clone());
+                attempts.spawn(async move { (now, are_enough_reached(&target, &known).await) });
             }
         }
         let longer = measured.timeout(Moment::now(), target.failure_timeout) - target.failure_timeout;
@@ -198,16 +231,16 @@ async fn watch_hosts(target: &ContactTarget, silent_since: &watch::Sender<Option
 
 /// True if enough hosts answer. The hosts beyond that number are only tried if the first ones are slow,
 /// because each connection costs CPU time on an idle cluster.
-async fn are_enough_reached(target: &ContactTarget) -> bool {
+async fn are_enough_reached(target: &ContactTarget, known: &KnownAddresses) -> bool {
     let failure_timeout = target.failure_timeout;
     let mut attempts = JoinSet::new();
     for (index, host) in target.hosts.iter().cloned().enumerate() {
-        let is_spare = index >= target.needed;
+        let (is_spare, known) = (index >= target.needed, known.clone());
         attempts.spawn(async move {
             if is_spare {
                 sleep(failure_timeout / ATTEMPTS / 4).await;
             }
-            is_reached(&host, failure_timeout).await
+            is_reached(&host, &known, failure_timeout).await
         });
     }
     let mut reached = 0;
@@ -219,12 +252,12 @@ async fn are_enough_reached(target: &ContactTarget) -> bool {
 }
 
 /// True if the host accepts a connection to one of the two ports, or if this cannot be found out.
-async fn is_reached(host: &HostPorts, failure_timeout: Duration) -> bool {
+async fn is_reached(host: &HostPorts, known: &KnownAddresses, failure_timeout: Duration) -> bool {
     let time_limit = failure_timeout * 2;
-    let rest = async { timeout(time_limit, accepts(&host.rest)).await.unwrap_or(false) };
+    let rest = async { timeout(time_limit, accepts(&host.rest, known)).await.unwrap_or(false) };
     let postgres = async {
         sleep(failure_timeout / ATTEMPTS).await;
-        timeout(time_limit, accepts(&host.postgres)).await.unwrap_or(false)
+        timeout(time_limit, accepts(&host.postgres, known)).await.unwrap_or(false)
     };
     let (mut rest, mut postgres) = (pin!(rest), pin!(postgres));
     tokio::select! {
@@ -233,17 +266,17 @@ async fn is_reached(host: &HostPorts, failure_timeout: Duration) -> bool {
     }
 }
 
-/// True if the port accepts a connection. An error of this host, or of its name service, says
+/// True if the port accepts a connection. An error of this host, or a name that was never found, says
 /// nothing about the other host.
-async fn accepts((host, port): &HostAndPort) -> bool {
+async fn accepts((host, port): &HostAndPort, known: &KnownAddresses) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut,
     };
-    let Ok(Ok(addresses)) = timeout(Duration::from_secs(1), lookup_host((host.as_str(), *port))).await else {
-        return true;
-    };
+    let addresses =
+        host.parse().map(|address| vec![address]).ok().or_else(|| known.borrow().get(host).cloned());
+    let Some(addresses) = addresses else { return true };
     for address in addresses {
-        match TcpStream::connect(address).await.map_err(|error| error.kind()) {
+        match TcpStream::connect((address, *port)).await.map_err(|error| error.kind()) {
             Err(
                 ConnectionAborted | ConnectionRefused | ConnectionReset | HostUnreachable
                 | NetworkUnreachable | TimedOut,
@@ -286,7 +319,24 @@ mod tests {
         for (needed, expected) in [(0, true), (1, true), (2, false)] {
             let failure_timeout = Duration::from_millis(400);
             let target = ContactTarget { name: String::new(), hosts: hosts.clone(), needed, failure_timeout };
-            assert_eq!(are_enough_reached(&target).await, expected, "{needed}");
+            let (_, known) = watch::channel(BTreeMap::new());
+            assert_eq!(are_enough_reached(&target, &known).await, expected, "{needed}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_host_name_keeps_its_last_address_without_the_name_service() {
+        let closed = |name: &str| (name.to_owned(), 1);
+        let hosts = vec![HostPorts { rest: closed("n1.invalid"), postgres: closed("localhost") }];
+        let target =
+            ContactTarget { name: String::new(), hosts, needed: 1, failure_timeout: LOOKUP_INTERVAL };
+        let before = ("n1.invalid".to_owned(), vec![IpAddr::from([127, 0, 0, 1])]);
+        let (found, mut known) = watch::channel(BTreeMap::from([before]));
+        assert!(accepts(&closed("localhost"), &known).await, "an unknown address is not a silent host");
+        tokio::select! {
+            () = look_up_names(&target, &found) => {}
+            _ = known.wait_for(|known| known.contains_key("localhost")) => {}
+        }
+        assert!(!accepts(&closed("n1.invalid"), &known).await);
     }
 }

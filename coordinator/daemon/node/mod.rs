@@ -142,7 +142,7 @@ impl Node {
         let mut background = parts.background;
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
-        let (cut_off, checks) = CutOffWatch::new(parts.store.dcs.clone(), publisher.status.clone());
+        let (cut_off, checks) = CutOffWatch::new(parts.store.dcs.clone(), &publisher);
         background.spawn(checks);
         background.spawn(publisher.pgbouncers.clone().run(parts.store.watched.clone(), retries.clone()));
         let events = publisher.events.clone();

@@ -167,6 +167,11 @@ impl PgBouncerLink {
         state: &watch::Receiver<PgBouncerState>,
     ) -> anyhow::Result<()> {
         let Some((name, own)) = &now.me else { return Ok(()) };
+        if now.is_cut_off {
+            // If this node stays the leader, it ends the pause of the other members at once, as a new primary does.
+            self.address_set_at = Moment::now();
+            return Ok(());
+        }
         self.leads_here &= matches!(now.server, LocalServerRole::Primary | LocalServerRole::Stopping);
         let (console, is_new) = match self.console.take() {
             Some(console) => (console, false),

@@ -64,6 +64,8 @@ struct PgBouncerState {
     has_crashed: bool,
     /// A job has reported that the server takes writes. The status still describes the time before.
     is_status_old: bool,
+    /// This leader is cut off, so another member may lead PgBouncer's clients already.
+    is_cut_off: bool,
 }
 
 impl PgBouncerState {
@@ -172,6 +174,11 @@ impl PgBouncers {
             *known = server;
             !is_same
         });
+    }
+
+    /// Notes whether this leader is cut off. It sends no command to PgBouncer meanwhile.
+    pub fn note_cut_off(&self, is_cut_off: bool) {
+        self.state.send_modify(|state| state.is_cut_off = is_cut_off);
     }
 
     /// Notes at once that the local primary has ended without a planned stop.
