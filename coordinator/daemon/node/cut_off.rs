@@ -84,7 +84,8 @@ async fn run(
 }
 
 /// Reads the leader key while the members are silent, because a leader that has only lost its standbys stays the
-/// primary. Once this node is cut off, only that key ends it: the members may have replaced this node meanwhile.
+/// primary. This node stays cut off until the store shows its key. Connections to the members are not enough,
+/// because they may have chosen a new leader.
 async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report: &CutOffReport) {
     let mut confirmed_at = Moment::default();
     loop {

@@ -23,7 +23,7 @@ const REMEMBERED: usize = 16;
 /// Pause between two lookups of the host names.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a silence that has ended makes the timeout longer.
+/// After a silent host answers again, the timeout stays longer for this time.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(3600);
 /// The timeout grows to at most this many times `failure_timeout`. A longer silence is an outage,
 /// and says nothing about the network.
@@ -94,8 +94,8 @@ pub struct ContactTarget {
 #[derive(Clone)]
 pub struct HostContact {
     target: watch::Sender<Option<ContactTarget>>,
-    /// When the first attempt began that got no connection, plus the time by which the timeout has
-    /// grown.
+    /// The start of the first unanswered attempt. If the timeout has grown, this time is later by the
+    /// same amount.
     silent_since: watch::Receiver<Option<Moment>>,
 }
 
@@ -193,7 +193,7 @@ async fn watch_hosts(
             biased;
             Some(Ok((began, reached))) = attempts.join_next() => if reached {
                 let now = Moment::now();
-                // If this process stood still, the time says nothing about the network.
+                // Ignore the delay if this process was frozen: the network may not be the cause.
                 let first = unanswered.front().filter(|_| now.since(last) <= pause * 2);
                 let length = first.map(|first| now.since(*first)).unwrap_or_default();
                 if measured.note(length, now, target.failure_timeout) {
