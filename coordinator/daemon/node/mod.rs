@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use api::client::RestClient;
 use api::status::NodeStatus;
-use coordinator::{JobOutcome, RequestedAction, StopMode, Task, decide};
+use coordinator::{JobOutcome, RequestedAction, Task, decide};
 use dcs::Moment;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -277,7 +277,6 @@ impl Node {
                         self.publisher.pgbouncers.note_crash();
                     }
                 }
-                self.ask_candidates_early();
                 self.postgres.instance.note_end(expected);
                 self.publish_server_end();
                 self.publisher.pgbouncers.let_crash_pause_begin().await;
@@ -312,17 +311,6 @@ impl Node {
             },
             () = self.wakeup.refresh.notified() => {}
             () = self.wakeup.timer.at(wake) => self.wakeup.idle = Moment::now() < self.wakeup.at,
-        }
-    }
-
-    /// Asks the members for their WAL position as soon as the server has stopped for a handover. The next
-    /// decision needs their answers, and they can arrive while this node reads its control file.
-    fn ask_candidates_early(&mut self) {
-        let hands_over = self.jobs.running().is_some_and(|job| job.task == Task::Stop(StopMode::Handover));
-        if hands_over && self.lease.state.borrow().leading().is_some() {
-            let me = &self.config.settings.node.name;
-            let others = self.members.peers.addresses().keys().filter(|name| *name != me).cloned().collect();
-            self.members.peers.ask(&others, None);
         }
     }
 
