@@ -1,9 +1,11 @@
 //! Invariant: the leader changes only because of a fault.
 //! The start and end of every fault are known. If the leader key changes at another time, the
 //! failover was needless. Some time after each fault is allowed for its effects.
+//! A fault that only slows the cluster down is no cause.
 
 use crate::check::history::RunHistory;
 use crate::check::{CheckVerdict, at};
+use crate::scenarios::SLOW;
 
 const INVARIANT: &str = "no role changes without a cause";
 
@@ -15,15 +17,15 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let holders = history.lease.iter().filter(|stretch| stretch.what != "no leader").collect::<Vec<_>>();
     let pairs = holders.iter().zip(holders.iter().skip(1));
     let changes: Vec<_> = pairs.filter(|(one, next)| one.what != next.what).collect();
-    let complaints =
-        changes.iter().filter(|(_, next)| history.is_quiet(next.from, grace)).map(|(one, next)| {
-            format!(
-                "at {} the lead went from {} to {}, and nothing was broken",
-                at(next.from),
-                one.what,
-                next.what
-            )
-        });
+    let is_needless = |moment| history.schedule.name == SLOW || history.is_quiet(moment, grace);
+    let complaints = changes.iter().filter(|(_, next)| is_needless(next.from)).map(|(one, next)| {
+        format!(
+            "at {} the lead went from {} to {}, and nothing was broken",
+            at(next.from),
+            one.what,
+            next.what
+        )
+    });
     CheckVerdict::of(
         INVARIANT,
         complaints.collect(),
@@ -41,6 +43,13 @@ mod tests {
         let mut history = bad_history::valid_history();
         assert_eq!(judge(&history).finding, CheckOutcome::Kept, "{:?}", judge(&history));
         history.happenings.clear();
+        assert_eq!(judge(&history).finding, CheckOutcome::Broken);
+    }
+
+    #[test]
+    fn a_fault_that_only_slows_down_is_no_cause() {
+        let mut history = bad_history::valid_history();
+        SLOW.clone_into(&mut history.schedule.name);
         assert_eq!(judge(&history).finding, CheckOutcome::Broken);
     }
 }

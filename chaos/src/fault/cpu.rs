@@ -1,7 +1,8 @@
-//! Limits the CPU time of a host's processes, as if other programs used the CPU.
-//! It uses a cgroup quota if possible. Otherwise it stops and continues the processes in turn. The
+//! Faults of the CPU: keeps all CPUs busy, or limits the CPU time of one host's processes.
+//! A limit uses a cgroup quota if possible. Otherwise it stops and continues the processes in turn. The
 //! kernel's counters show if the limit worked.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::process;
@@ -11,6 +12,34 @@ use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
 
 /// The period of the CPU quota.
 const PERIOD: Duration = Duration::from_millis(100);
+
+/// The number of busy threads for each CPU.
+const THREADS_PER_CPU: usize = 2;
+
+/// Threads that keep all CPUs busy. They end when this value is dropped.
+#[derive(Debug)]
+pub struct BusyThreads {
+    _running: Arc<()>,
+}
+
+/// Keeps all CPUs of the machine busy.
+///
+/// # Errors
+/// If a thread cannot be started.
+pub fn keep_busy() -> anyhow::Result<InjectedFault> {
+    let running = Arc::new(());
+    let threads = std::thread::available_parallelism()?.get() * THREADS_PER_CPU;
+    for _ in 0..threads {
+        let running = Arc::downgrade(&running);
+        std::thread::Builder::new().name("busy".to_owned()).spawn(move || {
+            while running.strong_count() > 0 {
+                std::hint::spin_loop();
+            }
+        })?;
+    }
+    let undo = FaultRepair::EndThreads(BusyThreads { _running: running });
+    Ok(InjectedFault::all(format!("{threads} threads keep all CPUs busy"), undo))
+}
 
 /// Processes with a CPU limit.
 #[derive(Debug)]

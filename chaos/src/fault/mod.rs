@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::hosts::Host;
+use crate::cluster::hosts::delay::PacketDelay;
 
 pub mod cgroup;
 pub mod clock;
@@ -61,6 +62,8 @@ pub enum Fault {
     Partition(Partition),
     /// Drops this percentage of the packets to and from the node.
     PacketsLost(u8),
+    /// Delays the packets from the node to the other nodes and the store, in milliseconds.
+    PacketsDelayed(u16),
     /// A fault of the store.
     Store(StoreFault),
     /// Fills the volume of the data directory.
@@ -71,6 +74,8 @@ pub enum Fault {
     DiskStalls,
     /// Limits the host's processes to this percentage of one CPU.
     Starved(u8),
+    /// Keeps all CPUs of the machine busy.
+    BusyCpus,
     /// Limits the memory that the host's processes can still allocate, in MiB.
     Squeezed(u8),
     /// An action of an operator.
@@ -147,12 +152,16 @@ pub enum FaultRepair {
     Mend(u32),
     /// Remove the cuts and start the daemons.
     MendAndStart(u32, Vec<u8>),
+    /// End the delay of packets.
+    Delay(PacketDelay),
     /// Repair the store.
     Store(store::StoreRepair),
     /// Repair the volume of this node.
     Disk(u8, disk::DiskFault),
     /// Remove the CPU limit.
     Feed(cpu::CpuLimit),
+    /// End the threads that keep the CPUs busy.
+    EndThreads(cpu::BusyThreads),
     /// Remove the memory limit of this node, and start processes that were killed.
     Relax(u8, cgroup::LimitedCgroup),
     /// Correct the wall clock of this node.
@@ -188,11 +197,13 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         }
         Fault::Partition(partition) => partition::inject(faulted, node, partition).await,
         Fault::PacketsLost(percent) => partition::drop_packets(faulted, node, percent).await,
+        Fault::PacketsDelayed(ms) => partition::delay_packets(faulted, node, ms).await,
         Fault::Store(loss) => store::inject(faulted, loss).await,
         Fault::DiskFull => disk::inject(faulted, node, disk::DiskFault::Full).await,
         Fault::DiskReadOnly => disk::inject(faulted, node, disk::DiskFault::ReadOnly).await,
         Fault::DiskStalls => disk::inject(faulted, node, disk::DiskFault::Stalled).await,
         Fault::Starved(percent) => cpu::limit(faulted, node, percent).await,
+        Fault::BusyCpus => cpu::keep_busy(),
         Fault::Squeezed(mebibytes) => memory::limit(faulted, node, mebibytes).await,
         Fault::Operator(act) => operator::act(faulted, node, act, scheduled.lasts()).await,
         Fault::ClockSteps(seconds) => clock::step(faulted, node, seconds).await,
@@ -205,7 +216,7 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
 /// If it has not ended.
 pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
     match undo {
-        FaultRepair::None => Ok(()),
+        FaultRepair::None | FaultRepair::EndThreads(_) => Ok(()),
         FaultRepair::Continue(pids) => processes::resume(&pids),
         FaultRepair::Release(held) => held.release(),
         FaultRepair::Start(nodes) => faulted.start(&nodes),
@@ -214,6 +225,7 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
             partition::repair(faulted, number).await?;
             faulted.start(&nodes)
         }
+        FaultRepair::Delay(delay) => delay.end().await,
         FaultRepair::Store(recovery) => store::recover(faulted, recovery).await,
         FaultRepair::Disk(node, trouble) => disk::recover(faulted, node, trouble).await,
         FaultRepair::Feed(hungry) => hungry.remove_limit(),
@@ -231,7 +243,7 @@ impl Fault {
     #[must_use]
     pub fn needs(self) -> Option<FaultRequirement> {
         match self {
-            Self::PacketsLost(_) => Some(FaultRequirement::Namespaces),
+            Self::PacketsLost(_) | Self::PacketsDelayed(_) => Some(FaultRequirement::Namespaces),
             Self::DiskFull | Self::DiskReadOnly | Self::DiskStalls => Some(FaultRequirement::Volumes),
             Self::ClockSteps(_) => Some(FaultRequirement::Faketime),
             Self::Squeezed(_) => Some(FaultRequirement::Memory),

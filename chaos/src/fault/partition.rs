@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::hosts::connect_probe::ConnectProbe;
-use crate::cluster::hosts::{Cut, Host, HostKind, Port};
+use crate::cluster::hosts::{Cut, Host, HostKind, Hosts, Port};
 use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST};
 use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
@@ -155,6 +155,22 @@ pub async fn drop_packets(faulted: &FaultedCluster, node: u8, percent: u8) -> an
     let number = faulted.cut(cuts.clone()).await?;
     let words = format!("{percent} % of the packets to and from {} are lost", faulted.node(node)?.name);
     Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
+}
+
+/// Delays the packets from a node to the other nodes and the store, by `ms` milliseconds.
+///
+/// # Errors
+/// If the hosts are not network namespaces, or if no packet was delayed.
+pub async fn delay_packets(faulted: &FaultedCluster, node: u8, ms: u16) -> anyhow::Result<InjectedFault> {
+    let Hosts::Spaces(namespaces) = &faulted.cluster.hosts else {
+        anyhow::bail!("packets are delayed between namespaces only");
+    };
+    let stores = (0..faulted.cluster.spec.etcd).map(Host::Store);
+    let peers: Vec<Host> = faulted.others(node).into_iter().map(Host::Node).chain(stores).collect();
+    let delay = namespaces.delay(Host::Node(node), &peers, Duration::from_millis(ms.into())).await?;
+    until(RECONNECT_TIMEOUT, "a delayed packet", async || Ok((delay.packets() > 0).then_some(()))).await?;
+    let words = format!("the packets from {} arrive {ms} ms later", faulted.node(node)?.name);
+    Ok(InjectedFault::hit(node, words, FaultRepair::Delay(delay)))
 }
 
 /// Removes cuts and waits until a repaired connection to the store works.

@@ -25,16 +25,19 @@ pub struct RunArgs {
     /// Run random faults instead.
     #[arg(long, conflicts_with = "scenario")]
     random: bool,
+    /// Run faults that only slow the cluster down instead; the leader must stay.
+    #[arg(long, conflicts_with_all = ["scenario", "random"])]
+    slow: bool,
     /// Run all scenarios of a selection instead.
-    #[arg(long, value_enum, conflicts_with_all = ["scenario", "random"])]
+    #[arg(long, value_enum, conflicts_with_all = ["scenario", "random", "slow"])]
     selection: Option<Selection>,
     /// Run a recorded schedule again.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "random", "selection"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "random", "slow", "selection"])]
     schedule: Option<PathBuf>,
     /// The seed of the random choices and of the clients [default: a new one each time]
     #[arg(long)]
     seed: Option<u64>,
-    /// The duration of a random run: 90s, 10m, 2h.
+    /// The duration with --random or --slow: 90s, 10m, 2h.
     #[arg(long, default_value = "5m", value_parser = span)]
     duration: u64,
     /// The store of the cluster.
@@ -139,10 +142,11 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
             here
         }
         None if args.random => vec![Schedule::random(seed, args.store, args.duration, &can)],
+        None if args.slow => vec![Schedule::slow(seed, args.store, args.duration)],
         None => {
             anyhow::ensure!(
                 !args.scenario.is_empty(),
-                "say what to run: --scenario NAME (see list), --random, --selection ci"
+                "say what to run: --scenario NAME (see list), --random, --slow, --selection ci"
             );
             let named = args.scenario.iter().map(|name| scenarios::named(name));
             named.map(|one| Ok(Schedule::of(&one?, seed, args.store))).collect::<anyhow::Result<_>>()?

@@ -15,6 +15,8 @@ use crate::scenarios::schedule::CommitMode;
 
 /// The name of random schedules.
 pub const RANDOM: &str = "random";
+/// The name of schedules whose faults only slow the cluster down.
+pub const SLOW: &str = "slow";
 
 /// A named plan of faults.
 #[derive(Debug, Clone)]

@@ -98,6 +98,11 @@ pub fn of_others() -> Vec<Scenario> {
             FaultTarget::Leader,
             Fault::PacketsLost(20),
         ),
+        of("packets-delayed", "The leader's packets arrive 300 ms later.", &[60]).quorum().at_once(
+            15_000,
+            FaultTarget::Leader,
+            Fault::PacketsDelayed(300),
+        ),
         of("flapping-line", "The leader's line comes and goes.", &[64])
             .at_once(2_500, FaultTarget::Leader, part(Partition::Isolate))
             .then(5_000, 2_500, FaultTarget::Same, part(Partition::Isolate))

@@ -17,6 +17,18 @@ pub const VERSION: u32 = 1;
 /// Time before the first fault, in milliseconds.
 const CALM_MS: u64 = 4_000;
 
+/// The faults that must cause no failover: kind, target and duration in milliseconds.
+const SLOW_FAULTS: [(Fault, FaultTarget, u64); 8] = [
+    (Fault::BusyCpus, FaultTarget::All, 10_000),
+    (Fault::Starved(20), FaultTarget::Leader, 10_000),
+    (Fault::Starved(20), FaultTarget::Replica, 5_000),
+    (Fault::DiskStalls, FaultTarget::Leader, 2_000),
+    (Fault::DiskStalls, FaultTarget::Replica, 2_000),
+    (Fault::PacketsDelayed(300), FaultTarget::Leader, 10_000),
+    (Fault::PacketsDelayed(300), FaultTarget::Replica, 5_000),
+    (Fault::PacketsLost(2), FaultTarget::Leader, 5_000),
+];
+
 /// The synchronous mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -143,6 +155,39 @@ impl Schedule {
             ttl: ttl(store),
             duration_ms: at.max(duration_ms),
             converge_ms: 90_000,
+            canary: None,
+            faults,
+        }
+    }
+
+    /// A random schedule of faults that kill nothing and cut nothing. The leader must stay.
+    ///
+    /// One fault follows the other. The cluster has the settings of a new one: quorum replication
+    /// and failsafe mode.
+    #[must_use]
+    pub fn slow(seed: u64, store: StoreKind, duration_ms: u64) -> Self {
+        let mut random = Rng::with_seed(seed);
+        let mut faults = Vec::new();
+        let mut at = CALM_MS;
+        while at < duration_ms {
+            // Every kind occurs once in each round, so that a short run has them all.
+            let mut round = SLOW_FAULTS;
+            random.shuffle(&mut round);
+            for (fault, on, for_ms) in round {
+                faults.push(ScheduledFault { at_ms: at, for_ms, on, fault });
+                at += for_ms + 2_000 + random.u64(..4_000);
+            }
+        }
+        Self {
+            version: VERSION,
+            name: scenarios::SLOW.to_owned(),
+            seed,
+            store,
+            commits: CommitMode::Quorum,
+            failsafe: true,
+            ttl: ttl(store),
+            duration_ms: at,
+            converge_ms: 60_000,
             canary: None,
             faults,
         }

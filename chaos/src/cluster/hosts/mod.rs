@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::net::{ETCD, POSTGRES, RAFT, REST, Subnet};
 
 pub mod connect_probe;
+pub mod delay;
 pub mod loopback_relay;
 pub mod netns;
 pub mod nftables;

@@ -12,6 +12,7 @@ use anyhow::Context;
 use rustix::fd::AsFd;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::cluster::hosts::delay::PacketDelay;
 use crate::cluster::hosts::{Cut, Host, nftables};
 use crate::cluster::net::Subnet;
 use crate::cluster::packages::RequiredProgram;
@@ -97,6 +98,16 @@ impl Namespaces {
         namespace(self.third, host)
     }
 
+    /// Delays the packets from one host to `peers`.
+    ///
+    /// # Errors
+    /// As for [`PacketDelay::start`].
+    pub async fn delay(&self, from: Host, peers: &[Host], delay: Duration) -> anyhow::Result<PacketDelay> {
+        let own = self.addresses.get(&from).with_context(|| format!("there is no host {from}"))?;
+        let peers: Vec<_> = peers.iter().filter_map(|peer| self.addresses.get(peer)).copied().collect();
+        PacketDelay::start(&self.name(from), *own, &peers, delay).await
+    }
+
     /// Replaces the filters of every host.
     ///
     /// # Errors
@@ -160,16 +171,23 @@ pub fn number_in(dir: &Path) -> Option<u8> {
 /// If the namespace is gone or the program cannot be started.
 pub fn spawn_on(home: &Path, command: &mut Command) -> anyhow::Result<Child> {
     let Ok(name) = std::fs::read_to_string(home.join(NAME)) else { return Ok(command.spawn()?) };
-    let space = File::open(Path::new(NAMED).join(&name)).with_context(|| format!("find the host {name}"))?;
-    // Only this temporary thread enters the namespace. The new process inherits it.
-    let started = std::thread::scope(|scope| {
-        let start = scope.spawn(|| -> anyhow::Result<Child> {
+    inside(&name, || Ok(command.spawn()?))
+}
+
+/// Runs `work` on a temporary thread that has entered a namespace. New processes inherit it.
+pub(super) fn inside<T: Send>(
+    name: &str,
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
+    let space = File::open(Path::new(NAMED).join(name)).with_context(|| format!("find the host {name}"))?;
+    let done = std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
             move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
-            Ok(command.spawn()?)
+            work()
         });
-        start.join()
+        thread.join()
     });
-    started.map_err(|_| anyhow::anyhow!("the thread that starts a program on {name} has died"))?
+    done.map_err(|_| anyhow::anyhow!("the thread that entered the host {name} has died"))?
 }
 
 fn bridge(third: u8) -> String {
@@ -180,7 +198,7 @@ fn namespace(third: u8, host: Host) -> String {
     format!("mc{third}-{host}")
 }
 
-async fn ip(args: &[&str]) -> anyhow::Result<String> {
+pub(super) async fn ip(args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(packages::find("ip").context("ip is missing: install iproute2")?);
     command.args(args);
     process::run(command, TIMEOUT).await.with_context(|| format!("ip {}", args.join(" ")))
