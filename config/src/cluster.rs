@@ -139,6 +139,12 @@ const NEW_TTL: u64 = 10;
 /// lease, and the store elects its own leader in less than a second.
 const NEW_SHORT_TTL: u64 = 3;
 
+/// The `ttl` of a new cluster whose `bootstrap.dcs` sets no times, in seconds.
+#[must_use]
+pub fn new_cluster_ttl(is_embedded: bool, is_asynchronous: bool) -> u64 {
+    if is_embedded && is_asynchronous { NEW_SHORT_TTL } else { NEW_TTL }
+}
+
 impl Default for ClusterConfig {
     /// The defaults for missing settings (as in Patroni).
     fn default() -> Self {
@@ -335,7 +341,7 @@ impl ClusterConfig {
         let is_asynchronous = Self::from_document(&document).0.synchronous.mode == SynchronousMode::Off;
         // A `loop_wait` or `retry_timeout` of the operator would not fit into the short `ttl`.
         let is_timed = ["loop_wait", "retry_timeout"].iter().any(|key| document.get(key).is_some());
-        let ttl = if is_embedded && is_asynchronous && !is_timed { NEW_SHORT_TTL } else { NEW_TTL };
+        let ttl = if is_timed { NEW_TTL } else { new_cluster_ttl(is_embedded, is_asynchronous) };
         if let Value::Object(map) = &mut document {
             for (key, value) in [("ttl", Value::from(ttl)), ("failsafe_mode", Value::Bool(true))] {
                 if map.get(key).is_none_or(Value::is_null) {

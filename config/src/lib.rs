@@ -65,7 +65,9 @@ pub use backup::{
     promotion_file,
 };
 pub use bootstrap::{BootstrapConfig, BootstrapMethod};
-pub use cluster::{ClusterConfig, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings};
+pub use cluster::{
+    ClusterConfig, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings, new_cluster_ttl,
+};
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use drill::DrillSettings;
 pub use environment::process_environment;

@@ -14,6 +14,9 @@ use crate::records::{Epoch, Revision, StatusRecord};
 use crate::store::{Condition, Record, Store as _, StoreError, Timeouts, Txn, Write};
 use crate::{Moment, json};
 
+/// The embedded store gets at least this time for a renewal, or 40 % of a short `ttl`.
+const EMBEDDED_RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A lease in the store for our member record and the leader key. It expires unless it is renewed.
 /// Clones share the lease.
 #[derive(Debug, Clone)]
@@ -46,8 +49,7 @@ impl StoreSession {
         Moment(self.0.renewed.load(Ordering::Acquire))
     }
 
-    /// Timeout of one renewal attempt, and the pause before the next one after a failure: ttl/10,
-    /// at least 0.2 s.
+    /// The time after which a renewal is late: ttl/10, at least 0.2 s.
     #[must_use]
     pub fn retry_interval(&self) -> Duration {
         (self.0.ttl / 10).max(Duration::from_millis(200))
@@ -168,14 +170,22 @@ impl Dcs {
         Ok(StoreSession(Arc::new(SessionLease { id: grant.lease, ttl: grant.ttl.min(ttl), renewed })))
     }
 
-    /// Renews a session: one attempt of at most [`StoreSession::retry_interval`]. Returns the moment before it was
-    /// sent.
+    /// The timeout of one attempt to renew a session.
+    ///
+    /// With etcd, a late attempt ends, so that the next one can ask another server. The embedded store repeats a
+    /// request by itself. There a short timeout would only throw away the answers of a slow network.
+    fn renewal_timeout(&self, session: &StoreSession) -> Timeouts {
+        let least = if self.backend().raft().is_ok() { EMBEDDED_RENEWAL_TIMEOUT } else { Duration::ZERO };
+        Timeouts::once(session.retry_interval().max(least.min(session.ttl() * 2 / 5)))
+    }
+
+    /// Renews a session in one attempt. Returns the moment before it was sent.
     ///
     /// # Errors
     /// [`StoreError::LeaseGone`] if the lease has expired. Any other error leaves the lease
     /// unchanged.
     pub async fn renew_session(&self, session: &StoreSession) -> Result<Moment, StoreError> {
-        self.renew_within(session, Timeouts::once(session.retry_interval())).await
+        self.renew_within(session, self.renewal_timeout(session)).await
     }
 
     pub(crate) async fn renew_within(
@@ -255,8 +265,8 @@ impl Dcs {
         Err(RenewError::Lost { holder: answer.record.map(|record| json::leader(&record).name) })
     }
 
-    /// Renews the session and proves that we hold the leader key, in parallel. Each is one attempt
-    /// of [`StoreSession::retry_interval`]. Returns the moment before both were sent: authority counts from it.
+    /// Renews the session and proves that we hold the leader key, in parallel. Each is one attempt.
+    /// Returns the moment before both were sent: authority counts from it.
     ///
     /// # Errors
     /// [`RenewError::Lost`] and [`RenewError::LeaseGone`] end authority now. After
@@ -264,7 +274,7 @@ impl Dcs {
     pub async fn renew(&self, session: &StoreSession, leadership: &Leadership) -> Result<Moment, RenewError> {
         // Boxed, because the two futures are large.
         let renewal = Box::pin(self.renew_session(session));
-        let proof = Box::pin(self.prove_within(leadership, Timeouts::once(session.retry_interval())));
+        let proof = Box::pin(self.prove_within(leadership, self.renewal_timeout(session)));
         let (renewal, proof) = tokio::join!(biased; renewal, proof);
         combine(renewal, proof)
     }

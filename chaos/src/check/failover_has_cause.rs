@@ -20,7 +20,7 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
     let is_needless = |moment| history.schedule.name == SLOW || history.is_quiet(moment, grace);
     let complaints = changes.iter().filter(|(_, next)| is_needless(next.from)).map(|(one, next)| {
         format!(
-            "at {} the lead went from {} to {}, and nothing was broken",
+            "at {} the lead went from {} to {}, although no fault made it necessary",
             at(next.from),
             one.what,
             next.what

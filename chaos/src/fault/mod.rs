@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::hosts::Host;
@@ -153,7 +154,7 @@ pub enum FaultRepair {
     /// Remove the cuts and start the daemons.
     MendAndStart(u32, Vec<u8>),
     /// End the delay of packets.
-    Delay(PacketDelay),
+    EndDelays(Vec<PacketDelay>),
     /// Repair the store.
     Store(store::StoreRepair),
     /// Repair the volume of this node.
@@ -197,7 +198,7 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         }
         Fault::Partition(partition) => partition::inject(faulted, node, partition).await,
         Fault::PacketsLost(percent) => partition::drop_packets(faulted, node, percent).await,
-        Fault::PacketsDelayed(ms) => partition::delay_packets(faulted, node, ms).await,
+        Fault::PacketsDelayed(ms) => partition::delay_packets(faulted, wanted, ms).await,
         Fault::Store(loss) => store::inject(faulted, loss).await,
         Fault::DiskFull => disk::inject(faulted, node, disk::DiskFault::Full).await,
         Fault::DiskReadOnly => disk::inject(faulted, node, disk::DiskFault::ReadOnly).await,
@@ -225,7 +226,9 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
             partition::repair(faulted, number).await?;
             faulted.start(&nodes)
         }
-        FaultRepair::Delay(delay) => delay.end().await,
+        FaultRepair::EndDelays(delays) => {
+            try_join_all(delays.into_iter().map(PacketDelay::end)).await.map(drop)
+        }
         FaultRepair::Store(recovery) => store::recover(faulted, recovery).await,
         FaultRepair::Disk(node, trouble) => disk::recover(faulted, node, trouble).await,
         FaultRepair::Feed(hungry) => hungry.remove_limit(),

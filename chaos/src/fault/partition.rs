@@ -157,20 +157,29 @@ pub async fn drop_packets(faulted: &FaultedCluster, node: u8, percent: u8) -> an
     Ok(InjectedFault::hit(node, words, FaultRepair::Mend(number)))
 }
 
-/// Delays the packets from a node to the other nodes and the store, by `ms` milliseconds.
+/// Delays the packets from one node, or from all, to the other nodes and the store by `ms` milliseconds.
 ///
 /// # Errors
 /// If the hosts are not network namespaces, or if no packet was delayed.
-pub async fn delay_packets(faulted: &FaultedCluster, node: u8, ms: u16) -> anyhow::Result<InjectedFault> {
+pub async fn delay_packets(
+    faulted: &FaultedCluster,
+    node: Option<u8>,
+    ms: u16,
+) -> anyhow::Result<InjectedFault> {
     let Hosts::Spaces(namespaces) = &faulted.cluster.hosts else {
         anyhow::bail!("packets are delayed between namespaces only");
     };
-    let stores = (0..faulted.cluster.spec.etcd).map(Host::Store);
-    let peers: Vec<Host> = faulted.others(node).into_iter().map(Host::Node).chain(stores).collect();
-    let delay = namespaces.delay(Host::Node(node), &peers, Duration::from_millis(ms.into())).await?;
-    until(RECONNECT_TIMEOUT, "a delayed packet", async || Ok((delay.packets() > 0).then_some(()))).await?;
-    let words = format!("the packets from {} arrive {ms} ms later", faulted.node(node)?.name);
-    Ok(InjectedFault::hit(node, words, FaultRepair::Delay(delay)))
+    let (mut delays, mut names) = (Vec::new(), Vec::new());
+    for sender in node.map_or_else(|| faulted.all(), |node| vec![node]) {
+        let stores = (0..faulted.cluster.spec.etcd).map(Host::Store);
+        let peers: Vec<Host> = faulted.others(sender).into_iter().map(Host::Node).chain(stores).collect();
+        delays.push(namespaces.delay(Host::Node(sender), &peers, Duration::from_millis(ms.into())).await?);
+        names.push(faulted.node(sender)?.name.as_str());
+    }
+    let are_delayed = async || Ok(delays.iter().all(|delay| delay.packets() > 0).then_some(()));
+    until(RECONNECT_TIMEOUT, "a delayed packet", are_delayed).await?;
+    let words = format!("the packets from {} arrive {ms} ms later", names.join(", "));
+    Ok(InjectedFault::Hit { node, words, undo: FaultRepair::EndDelays(delays) })
 }
 
 /// Removes cuts and waits until a repaired connection to the store works.

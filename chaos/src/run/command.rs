@@ -43,7 +43,7 @@ pub struct RunArgs {
     /// The store of the cluster.
     #[arg(long, value_enum, default_value = "etcd")]
     store: StoreKind,
-    /// The synchronous mode [default: that of the scenario, or random]
+    /// The synchronous mode [default: that of the scenario; random with --random, quorum with --slow]
     #[arg(long, value_enum)]
     commits: Option<CommitMode>,
     /// The kind of hosts [default: namespaces, if this machine supports them]
@@ -142,7 +142,9 @@ fn plans(args: &RunArgs, machine: &MachineFeatures) -> anyhow::Result<Vec<Schedu
             here
         }
         None if args.random => vec![Schedule::random(seed, args.store, args.duration, &can)],
-        None if args.slow => vec![Schedule::slow(seed, args.store, args.duration)],
+        None if args.slow => {
+            vec![Schedule::slow(seed, args.store, args.commits.unwrap_or(CommitMode::Quorum), args.duration)]
+        }
         None => {
             anyhow::ensure!(
                 !args.scenario.is_empty(),

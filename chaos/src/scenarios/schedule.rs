@@ -17,8 +17,9 @@ pub const VERSION: u32 = 1;
 /// Time before the first fault, in milliseconds.
 const CALM_MS: u64 = 4_000;
 
-/// The faults that must cause no failover: kind, target and duration in milliseconds.
-const SLOW_FAULTS: [(Fault, FaultTarget, u64); 8] = [
+/// The faults that must cause no failover: kind, target and duration in milliseconds. Each delay adds
+/// 300 ms to a round trip.
+const SLOW_FAULTS: [(Fault, FaultTarget, u64); 9] = [
     (Fault::BusyCpus, FaultTarget::All, 10_000),
     (Fault::Starved(20), FaultTarget::Leader, 10_000),
     (Fault::Starved(20), FaultTarget::Replica, 5_000),
@@ -26,6 +27,7 @@ const SLOW_FAULTS: [(Fault, FaultTarget, u64); 8] = [
     (Fault::DiskStalls, FaultTarget::Replica, 2_000),
     (Fault::PacketsDelayed(300), FaultTarget::Leader, 10_000),
     (Fault::PacketsDelayed(300), FaultTarget::Replica, 5_000),
+    (Fault::PacketsDelayed(150), FaultTarget::All, 10_000),
     (Fault::PacketsLost(2), FaultTarget::Leader, 5_000),
 ];
 
@@ -162,10 +164,9 @@ impl Schedule {
 
     /// A random schedule of faults that kill nothing and cut nothing. The leader must stay.
     ///
-    /// One fault follows the other. The cluster has the settings of a new one: quorum replication
-    /// and failsafe mode.
+    /// One fault follows the other. The cluster has failsafe mode and the `ttl` of a new cluster.
     #[must_use]
-    pub fn slow(seed: u64, store: StoreKind, duration_ms: u64) -> Self {
+    pub fn slow(seed: u64, store: StoreKind, commits: CommitMode, duration_ms: u64) -> Self {
         let mut random = Rng::with_seed(seed);
         let mut faults = Vec::new();
         let mut at = CALM_MS;
@@ -183,9 +184,9 @@ impl Schedule {
             name: scenarios::SLOW.to_owned(),
             seed,
             store,
-            commits: CommitMode::Quorum,
+            commits,
             failsafe: true,
-            ttl: ttl(store),
+            ttl: config::new_cluster_ttl(store == StoreKind::Raft, commits == CommitMode::Async),
             duration_ms: at,
             converge_ms: 60_000,
             canary: None,

@@ -1,6 +1,7 @@
 //! Takes, renews and releases the leader lease in the store. All requests have a time limit. The
 //! hard deadline is enforced by another task (`hard_deadline::enforce`).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,7 +120,7 @@ impl Renewer {
                 let pace =
                     if self.leadership.is_some() { session.retry_interval() } else { session.ttl() / 3 };
                 self.due = started + pace;
-                self.renew_under(&session).await
+                self.renew_and_report_silence(&session).await
             }
             Err(error) => {
                 self.due = started + Duration::from_millis(500);
@@ -157,6 +158,18 @@ impl Renewer {
         }
     }
 
+    /// Reports a silent store already while a slow renewal is open. So failsafe mode starts in time, and the late
+    /// answer still counts.
+    async fn renew_and_report_silence(&mut self, session: &StoreSession) -> Result<(), RenewError> {
+        let publish = Arc::clone(&self.publish);
+        let mut renewal = pin!(self.renew_under(session));
+        if let Ok(outcome) = tokio::time::timeout(session.retry_interval() * 2, &mut renewal).await {
+            return outcome;
+        }
+        publish.send_if_modified(|state| !std::mem::replace(&mut state.silent, true));
+        renewal.await
+    }
+
     async fn renew_under(&mut self, session: &StoreSession) -> Result<(), RenewError> {
         let Some(dcs) = &self.dcs else { return Ok(()) };
         let hangs = !self.flags.is_loop_alive(self.settings.ttl);
@@ -180,8 +193,10 @@ impl Renewer {
 
     /// Notes whether the store answers to this thread. A single late answer is ignored.
     fn note_answer(&self, answered: bool) {
-        let silent = !answered && self.failures > 0;
-        self.publish.send_if_modified(|state| std::mem::replace(&mut state.silent, silent) != silent);
+        self.publish.send_if_modified(|state| {
+            let silent = !answered && (self.failures > 0 || state.silent);
+            std::mem::replace(&mut state.silent, silent) != silent
+        });
     }
 
     /// Returns the session. Opens a new one if there is none.

@@ -387,7 +387,8 @@ impl FailsafeCalls {
         self.revision = held.revision;
         let question = with(about, lease_fields(epoch, held.revision, sent, span, votes));
         let wanted = promise_text(epoch, sent.0, span);
-        let (client, name, time_limit) = (self.client.clone(), name.clone(), TIMEOUT.min(span / 5));
+        // A new connection and the question take two round trips. A short `ttl` must leave time for them.
+        let (client, name, time_limit) = (self.client.clone(), name.clone(), TIMEOUT.min(span / 3));
         self.open.spawn(async move {
             let heard = parse_answer(client.ask("POST", &url, Some(&question), time_limit).await, &wanted);
             (name, Some(MemberPromise { forgetful: heard.forgetful, ..asked }), heard)

@@ -9,6 +9,13 @@ use crate::Moment;
 use crate::store::raft::command::RaftAction;
 use crate::store::raft::node::{RaftNode, RaftNodeError};
 
+/// After this number of elections without a result, the election timeouts double.
+const ELECTIONS_BEFORE_BACKOFF: u32 = 3;
+/// The election timeouts grow at most by this factor.
+const MAX_BACKOFF: u32 = 4;
+/// How long the longer election timeouts apply.
+const BACKOFF_LIFETIME: Duration = Duration::from_secs(60);
+
 /// The time settings of Raft.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
@@ -27,11 +34,48 @@ pub(crate) struct Ticks {
     wake: Moment,
     /// When [`RaftNode::maintain`] ran last.
     cared: Moment,
+    backoff: ElectionBackoff,
+}
+
+/// Makes the election timeouts longer while elections fail. If a vote needs more time than the timeout, on a slow
+/// network or disk, each election ends before its votes arrive. The store would then never get a leader.
+#[derive(Debug, Clone, Copy, Default)]
+struct ElectionBackoff {
+    term: u64,
+    /// The elections since the last leader, or since the timeouts doubled.
+    elections: u32,
+    /// The factor for the timeouts, and until when it applies.
+    factor: Option<(u32, Moment)>,
+    ticks: u32,
+}
+
+impl ElectionBackoff {
+    /// Notes the current term, and whether its leader has committed an entry. Returns the new factor if it grew.
+    fn note(&mut self, term: u64, has_leader: bool, now: Moment) -> Option<u32> {
+        self.factor.take_if(|(_, until)| *until <= now);
+        // The first term that this process sees is no election.
+        let is_new = ![0, term].contains(&std::mem::replace(&mut self.term, term));
+        self.elections = if has_leader { 0 } else { self.elections + u32::from(is_new) };
+        if self.elections < ELECTIONS_BEFORE_BACKOFF {
+            return None;
+        }
+        self.elections = 0;
+        let before = self.factor.map_or(1, |(factor, _)| factor);
+        let factor = (before * 2).min(MAX_BACKOFF);
+        self.factor = Some((factor, now + BACKOFF_LIFETIME));
+        (factor > before).then_some(factor)
+    }
+
+    /// True if the next tick counts towards the election timeout.
+    fn counts_tick(&mut self) -> bool {
+        self.ticks = self.ticks.wrapping_add(1);
+        self.factor.is_none_or(|(factor, _)| self.ticks.is_multiple_of(factor))
+    }
 }
 
 impl Ticks {
     pub fn start(now: Moment) -> Self {
-        Self { counted: now, wake: now, cared: now }
+        Self { counted: now, wake: now, cared: now, backoff: ElectionBackoff::default() }
     }
 
     /// Starts the time until the next election again: the leader was heard.
@@ -78,7 +122,16 @@ impl RaftNode {
             self.ticks.counted = now;
         }
         for _ in 0..passed {
-            self.raw.tick();
+            self.tick();
+        }
+        let raft = &self.raw.raft;
+        let has_leader = raft.leader_id != raft::INVALID_ID && raft.commit_to_current_term();
+        if let Some(factor) = self.ticks.backoff.note(raft.term, has_leader, now) {
+            tracing::warn!(
+                "the embedded store found no leader in {ELECTIONS_BEFORE_BACKOFF} elections: for one minute, an \
+                 election may take {factor} times as long; if the network or the disks are always slow, raise \
+                 raft.min_timeout"
+            );
         }
         if self.is_ready_leader() {
             for (lease, generation) in self.renewals.expired(&self.machine, Moment::monotonic_raw()) {
@@ -92,6 +145,14 @@ impl RaftNode {
             self.maintain(now)?;
         }
         Ok(())
+    }
+
+    /// Counts one tick. Heartbeats keep their pace during a backoff, because another member may have none.
+    fn tick(&mut self) {
+        if !self.ticks.backoff.counts_tick() {
+            self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.saturating_sub(1);
+        }
+        self.raw.tick();
     }
 
     /// Does what is needed from time to time.
@@ -109,4 +170,26 @@ impl RaftNode {
 
 fn count(ticks: usize) -> u32 {
     u32::try_from(ticks).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_timeouts_grow_only_while_elections_fail() {
+        let (mut backoff, now) = (ElectionBackoff::default(), Moment::default());
+        let counted = |backoff: &mut ElectionBackoff| (0..8).filter(|_| backoff.counts_tick()).count();
+        for term in 1..=10 {
+            assert_eq!(backoff.note(term, false, now), None);
+            assert_eq!(backoff.note(term, term % 2 == 0, now), None, "one split vote is normal");
+        }
+        assert_eq!(counted(&mut backoff), 8);
+        let factors: Vec<u32> = (11..=22).filter_map(|term| backoff.note(term, false, now)).collect();
+        assert_eq!(factors, [2, MAX_BACKOFF]);
+        backoff.note(22, true, now);
+        assert_eq!(counted(&mut backoff), 2, "the new leader needs the time too");
+        backoff.note(22, true, now + BACKOFF_LIFETIME);
+        assert_eq!(counted(&mut backoff), 8);
+    }
 }
