@@ -84,6 +84,7 @@ jobs:
       - run: cargo build --workspace --bins
       # As root, so that hosts are network namespaces; the runner's own toolchain builds nothing any more.
       - run: sudo -E env MATRIARCH_CHAOS_NO_BUILD=1 target/debug/matriarch-chaos run --selection ci --seed 1 --to chaos-reports
+      - run: sudo -E env MATRIARCH_CHAOS_NO_BUILD=1 target/debug/matriarch-chaos run --slow --store raft --commits async --duration 1m --to chaos-reports
       - run: sudo -E env MATRIARCH_CHAOS_NO_BUILD=1 target/debug/matriarch-chaos gitlab-2017 --to chaos-reports/gitlab-2017.txt
       # Daemons that lack a safety on purpose: the invariants must notice each.
       - run: cargo build --workspace --bins --features matriarch/canary --target-dir target/canary

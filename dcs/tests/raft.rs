@@ -491,6 +491,26 @@ async fn a_cut_off_leader_renews_nothing() {
     until_ok(async || members.dcs(others[0]).renew_session(&session).await).await;
 }
 
+/// With the `ttl` of a new cluster, a renewal must wait for longer than two round trips of a slow network.
+#[tokio::test]
+async fn a_renewal_waits_for_a_late_answer() {
+    let mut members = RaftMembers::started(3);
+    members.leader(0).await;
+    let dcs = members.dcs(0);
+    let ttl = Duration::from_secs(config::new_cluster_ttl(true, true));
+    let session = until_ok(async || dcs.open_session(ttl).await).await;
+    members.crash(1).await;
+    members.crash(2).await;
+    let waited = until_ok(async || {
+        let sent = Moment::now();
+        match dcs.renew_session(&session).await {
+            Err(StoreError::Unreachable(_) | StoreError::Unknown(_)) => Ok(Moment::now().since(sent)),
+            other => Err(StoreError::Refused(format!("{other:?}"))),
+        }
+    });
+    assert!(waited.await >= Duration::from_millis(600));
+}
+
 /// A request without a quorum fails with this reason, also if a tick of Raft is longer than its timeout.
 #[tokio::test]
 async fn a_request_without_a_quorum_says_so() {

@@ -11,6 +11,7 @@ use crate::cluster::hosts::delay::PacketDelay;
 
 pub mod cgroup;
 pub mod clock;
+pub mod connections;
 pub mod cpu;
 pub mod cpu_limit;
 pub mod disk;
@@ -77,6 +78,8 @@ pub enum Fault {
     Starved(u8),
     /// Keeps all CPUs of the machine busy.
     BusyCpus,
+    /// This number of clients connect to Postgres at once, and stay.
+    Connections(u16),
     /// Limits the memory that the host's processes can still allocate, in MiB.
     Squeezed(u8),
     /// An action of an operator.
@@ -163,6 +166,8 @@ pub enum FaultRepair {
     Feed(cpu::CpuLimit),
     /// End the threads that keep the CPUs busy.
     EndThreads(cpu::BusyThreads),
+    /// End these clients.
+    EndClients(tokio::task::JoinSet<()>),
     /// Remove the memory limit of this node, and start processes that were killed.
     Relax(u8, cgroup::LimitedCgroup),
     /// Correct the wall clock of this node.
@@ -205,6 +210,7 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
         Fault::DiskStalls => disk::inject(faulted, node, disk::DiskFault::Stalled).await,
         Fault::Starved(percent) => cpu::limit(faulted, node, percent).await,
         Fault::BusyCpus => cpu::keep_busy(),
+        Fault::Connections(count) => connections::open(faulted, node, count).await,
         Fault::Squeezed(mebibytes) => memory::limit(faulted, node, mebibytes).await,
         Fault::Operator(act) => operator::act(faulted, node, act, scheduled.lasts()).await,
         Fault::ClockSteps(seconds) => clock::step(faulted, node, seconds).await,
@@ -217,7 +223,7 @@ pub async fn inject(faulted: &FaultedCluster, scheduled: &ScheduledFault) -> any
 /// If it has not ended.
 pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result<()> {
     match undo {
-        FaultRepair::None | FaultRepair::EndThreads(_) => Ok(()),
+        FaultRepair::None | FaultRepair::EndThreads(_) | FaultRepair::EndClients(_) => Ok(()),
         FaultRepair::Continue(pids) => processes::resume(&pids),
         FaultRepair::Release(held) => held.release(),
         FaultRepair::Start(nodes) => faulted.start(&nodes),

@@ -19,8 +19,9 @@ const CALM_MS: u64 = 4_000;
 
 /// The faults that must cause no failover: kind, target and duration in milliseconds. Each delay adds
 /// 300 ms to a round trip.
-const SLOW_FAULTS: [(Fault, FaultTarget, u64); 9] = [
+const SLOW_FAULTS: [(Fault, FaultTarget, u64); 10] = [
     (Fault::BusyCpus, FaultTarget::All, 10_000),
+    (Fault::Connections(5_000), FaultTarget::Leader, 15_000),
     (Fault::Starved(20), FaultTarget::Leader, 10_000),
     (Fault::Starved(20), FaultTarget::Replica, 5_000),
     (Fault::DiskStalls, FaultTarget::Leader, 2_000),

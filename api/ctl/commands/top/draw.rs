@@ -1,16 +1,12 @@
 //! Draws the view of `top`. It has only letters and no lines, so that it works on each terminal.
 
 use api::overview::MemberReport;
+use crossterm::style::{Color, ContentStyle, Stylize};
 use dcs::Moment;
-use ratatui::backend::TestBackend;
-use ratatui::layout::{Constraint, Layout};
-use ratatui::style::{Color, Modifier, Style};
-use ratatui::text::{Line, Span, Text};
-use ratatui::widgets::Paragraph;
-use ratatui::{Frame, Terminal};
 
 use crate::cluster::members::{ListedMember, LsnAndLag};
 use crate::commands::top::state::{Pane, TopState};
+use crate::commands::top::terminal::ScreenLine;
 use crate::output::time;
 
 /// If the state is older than this number of seconds, its age is shown.
@@ -39,14 +35,12 @@ enum TextStyle {
     Bad,
 }
 
-/// Draws the view into `frame`.
-pub fn draw(top: &mut TopState, frame: &mut Frame, now: Moment) {
-    let width = usize::from(frame.area().width);
-    let head = wrapped(head(top, now), width);
-    let height = u16::try_from(head.len()).unwrap_or(u16::MAX).saturating_add(1);
-    let areas = Layout::vertical([Constraint::Max(height), Constraint::Min(0), Constraint::Length(1)]);
-    let [above, middle, below] = areas.areas(frame.area());
-    frame.render_widget(Paragraph::new(Text::from(head)), above);
+/// Returns the view for a screen with these columns and rows: one line for each row.
+pub fn draw(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> Vec<ScreenLine> {
+    // The last row shows the keys.
+    let (width, height) = (usize::from(width), usize::from(height).saturating_sub(1));
+    let mut screen = wrapped(head(top, now), width);
+    screen.push(ScreenLine::default());
     let lines = match &top.pane {
         Pane::Members => members(top, width, now),
         Pane::Why => why(top),
@@ -55,38 +49,39 @@ pub fn draw(top: &mut TopState, frame: &mut Frame, now: Moment) {
         Pane::Confirm { leader, candidate } => confirm(top, leader, candidate),
     };
     let lines = wrapped(lines, width);
-    let hidden = lines.len().saturating_sub(usize::from(middle.height));
+    let hidden = lines.len().saturating_sub(height.saturating_sub(screen.len()));
     top.scroll = top.scroll.min(u16::try_from(hidden).unwrap_or(u16::MAX));
-    frame.render_widget(Paragraph::new(Text::from(lines)).scroll((top.scroll, 0)), middle);
+    screen.extend(lines.into_iter().skip(top.scroll.into()));
+    screen.resize(height, ScreenLine::default());
     let keys = match top.pane {
         Pane::Confirm { .. } => "y yes   any other key: no",
         _ if width < NARROW => "? help   q quit",
         _ => "w why   s switchover   e events   ? help   q quit",
     };
-    frame.render_widget(Line::styled(format!("{keys:width$}"), Modifier::REVERSED), below);
+    screen.push(ScreenLine::styled(format!("{keys:width$}"), ContentStyle::new().reverse()));
+    for line in &mut screen {
+        line.text = line.text.chars().take(width).collect();
+    }
+    screen
 }
 
 /// Draws the view without a terminal, and returns its lines without spaces at their ends.
-pub fn text(top: &mut TopState, (width, height): (u16, u16), now: Moment) -> String {
-    let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
-    let Ok(drawn) = terminal.draw(|frame| draw(top, frame, now));
-    let rows = drawn.buffer.content().chunks(usize::from(width.max(1)));
-    let lines = rows.map(|row| row.iter().map(|cell| cell.symbol()).collect());
-    lines.map(|line: String| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+pub fn text(top: &mut TopState, size: (u16, u16), now: Moment) -> String {
+    draw(top, size, now).iter().map(|line| line.text.trim_end()).collect::<Vec<_>>().join("\n")
 }
 
 /// Breaks long lines between words.
-fn wrapped(lines: Vec<Line<'static>>, width: usize) -> Vec<Line<'static>> {
+fn wrapped(lines: Vec<ScreenLine>, width: usize) -> Vec<ScreenLine> {
     let mut all = Vec::new();
     for line in lines {
-        if line.width() <= width {
+        if line.text.chars().count() <= width {
             all.push(line);
             continue;
         }
         let mut part = String::new();
-        for word in line.to_string().split(' ') {
+        for word in line.text.split(' ') {
             if !part.is_empty() && part.chars().count() + 1 + word.chars().count() > width {
-                all.push(Line::styled(std::mem::take(&mut part), line.style));
+                all.push(ScreenLine::styled(std::mem::take(&mut part), line.style));
                 part.push(' ');
             }
             if !part.trim().is_empty() {
@@ -94,44 +89,43 @@ fn wrapped(lines: Vec<Line<'static>>, width: usize) -> Vec<Line<'static>> {
             }
             part.push_str(word);
         }
-        all.push(Line::styled(part, line.style));
+        all.push(ScreenLine::styled(part, line.style));
     }
     all
 }
 
-fn style(top: &TopState, text_style: TextStyle) -> Style {
+fn style(top: &TopState, text_style: TextStyle) -> ContentStyle {
     let color = match text_style {
-        TextStyle::Good => Color::Green,
-        TextStyle::Warning => Color::Yellow,
-        TextStyle::Bad => Color::Red,
+        TextStyle::Good => Color::DarkGreen,
+        TextStyle::Warning => Color::DarkYellow,
+        TextStyle::Bad => Color::DarkRed,
     };
-    let style =
-        if text_style == TextStyle::Good { Style::new() } else { Style::new().add_modifier(Modifier::BOLD) };
-    if top.color { style.fg(color) } else { style }
+    let style = if text_style == TextStyle::Good { ContentStyle::new() } else { ContentStyle::new().bold() };
+    if top.color { style.with(color) } else { style }
 }
 
-fn title(text: impl Into<String>) -> Line<'static> {
-    Line::styled(text.into(), Modifier::BOLD)
+fn title(text: impl AsRef<str>) -> ScreenLine {
+    ScreenLine::styled(text, ContentStyle::new().bold())
 }
 
 /// The cluster's name, its state in one sentence, and what cannot be read.
-fn head(top: &TopState, now: Moment) -> Vec<Line<'static>> {
+fn head(top: &TopState, now: Moment) -> Vec<ScreenLine> {
     let seconds = |since: Moment| i64::try_from(now.since(since).as_secs()).unwrap_or(i64::MAX);
     let mut lines = vec![title(format!("PostgreSQL cluster {}", top.cluster))];
     if let Some(read) = top.read {
         let (text_style, text) = summary(top);
-        lines.push(Line::styled(text, style(top, text_style)));
+        lines.push(ScreenLine::styled(text, style(top, text_style)));
         if top.failed.is_some() || seconds(read) >= OLD {
             let text = format!("What you see is {} old.", time::age(seconds(read)));
-            lines.push(Line::styled(text, style(top, TextStyle::Bad)));
+            lines.push(ScreenLine::styled(text, style(top, TextStyle::Bad)));
         }
     } else if top.failed.is_none() {
-        lines.push(Line::from("Reading the cluster ..."));
+        lines.push(ScreenLine::plain("Reading the cluster ..."));
     }
     let notes = top.failed.iter().chain(&top.picture.notes).cloned();
-    lines.extend(notes.map(|text| Line::styled(text, style(top, TextStyle::Warning))));
+    lines.extend(notes.map(|text| ScreenLine::styled(text, style(top, TextStyle::Warning))));
     if !top.message.is_empty() {
-        lines.push(Line::from(top.message.clone()));
+        lines.push(ScreenLine::plain(top.message.clone()));
     }
     lines
 }
@@ -165,7 +159,7 @@ fn summary(top: &TopState) -> (TextStyle, String) {
     (text_style, text)
 }
 
-fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
+fn members(top: &TopState, width: usize, now: Moment) -> Vec<ScreenLine> {
     let rows: Vec<(TextStyle, Vec<String>)> = top
         .members()
         .iter()
@@ -196,25 +190,27 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
     let mut lines = vec![title(format!("  {}", line(&names)))];
     for (member, (text_style, row)) in top.members().iter().zip(&rows) {
         let is_selected = top.selected().is_some_and(|selected| selected.name == member.name);
-        let mark = Span::from(if is_selected { "> " } else { "  " });
-        let text = Span::styled(line(row), style(top, *text_style));
-        let both = Line::from(vec![mark, text]);
-        lines.push(if member.is_leader() { both.style(Modifier::BOLD) } else { both });
+        let (mark, style) = (if is_selected { "> " } else { "  " }, style(top, *text_style));
+        let style = if member.is_leader() { style.bold() } else { style };
+        lines.push(ScreenLine::styled(format!("{mark}{}", line(row)), style));
     }
     let attention = top.attention();
     if !attention.is_empty() {
-        lines.extend([Line::default(), title("NEEDS YOUR ATTENTION")]);
-        lines.extend(attention.into_iter().map(|text| Line::from(format!("- {text}"))));
+        lines.extend([ScreenLine::default(), title("NEEDS YOUR ATTENTION")]);
+        lines.extend(attention.into_iter().map(|text| ScreenLine::plain(format!("- {text}"))));
     }
     if !top.history.is_empty() {
-        lines.extend([Line::default(), title("LAST CHANGES OF THE LEADER")]);
+        lines.extend([ScreenLine::default(), title("LAST CHANGES OF THE LEADER")]);
         lines.extend(top.history.iter().rev().take(8).map(|change| {
             let at = change.timestamp.as_deref().map_or("unknown time".to_owned(), time::local);
             let at = at.split('.').next().unwrap_or_default().to_owned();
             let leader = change.leader.as_deref().unwrap_or("unknown");
             let reason =
                 change.reason.trim_end_matches("no recovery target specified").trim_end_matches("; ");
-            Line::from(format!("{at}  {leader}  timeline {}  {reason}", change.timeline.0.saturating_add(1)))
+            ScreenLine::plain(format!(
+                "{at}  {leader}  timeline {}  {reason}",
+                change.timeline.0.saturating_add(1)
+            ))
         }));
     }
     let reports = top.picture.reports.iter();
@@ -227,23 +223,27 @@ fn members(top: &TopState, width: usize, now: Moment) -> Vec<Line<'static>> {
 }
 
 /// The replication slots of the leader, and its last backups.
-fn slots_and_backups(report: &MemberReport) -> Vec<Line<'static>> {
+fn slots_and_backups(report: &MemberReport) -> Vec<ScreenLine> {
     let mut lines = Vec::new();
     if !report.slots.is_empty() {
         let slots: Vec<String> =
             report.slots.iter().map(|(name, kept)| format!("{name} {}", size(*kept))).collect();
-        lines.extend([Line::default(), title("WAL THAT SLOTS KEEP"), Line::from(slots.join(", "))]);
+        lines.extend([
+            ScreenLine::default(),
+            title("WAL THAT SLOTS KEEP"),
+            ScreenLine::plain(slots.join(", ")),
+        ]);
     }
     if let Some(known) = &report.backups {
-        lines.extend([Line::default(), title("LAST BACKUPS")]);
+        lines.extend([ScreenLine::default(), title("LAST BACKUPS")]);
         lines.extend(
             known
                 .backups
                 .iter()
                 .rev()
-                .map(|one| Line::from(format!("{}  {}  {}", one.label, one.kind, size(one.size)))),
+                .map(|one| ScreenLine::plain(format!("{}  {}  {}", one.label, one.kind, size(one.size)))),
         );
-        lines.extend(known.backups.is_empty().then(|| Line::from("There is none yet.")));
+        lines.extend(known.backups.is_empty().then(|| ScreenLine::plain("There is none yet.")));
     }
     lines
 }
@@ -286,19 +286,19 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn why(top: &TopState) -> Vec<Line<'static>> {
-    let Some(member) = top.selected() else { return vec![Line::from("There are no members.")] };
+fn why(top: &TopState) -> Vec<ScreenLine> {
+    let Some(member) = top.selected() else { return vec![ScreenLine::plain("There are no members.")] };
     let mut lines = vec![title(format!("WHY {} DOES WHAT IT DOES", member.name))];
     match top.because(member) {
-        None => lines.push(Line::from("It does not answer, so it cannot say.")),
-        Some(("", _)) => lines.push(Line::from("It does not run matriarch, so it cannot say.")),
+        None => lines.push(ScreenLine::plain("It does not answer, so it cannot say.")),
+        Some(("", _)) => lines.push(ScreenLine::plain("It does not run matriarch, so it cannot say.")),
         Some((because, steps)) => {
-            lines.push(Line::from(because.to_owned()));
-            lines.extend(steps.into_iter().map(|step| Line::from(format!("- {step}"))));
+            lines.push(ScreenLine::plain(because.to_owned()));
+            lines.extend(steps.into_iter().map(|step| ScreenLine::plain(format!("- {step}"))));
         }
     }
-    lines.extend([Line::default(), title("WHAT KEEPS IT FROM LEADING")]);
-    lines.push(Line::from(match top.obstacle(member) {
+    lines.extend([ScreenLine::default(), title("WHAT KEEPS IT FROM LEADING")]);
+    lines.push(ScreenLine::plain(match top.obstacle(member) {
         _ if member.is_leader() => "It is the leader.".to_owned(),
         None => "Not known.".to_owned(),
         Some("") => "Nothing. It can take over.".to_owned(),
@@ -307,32 +307,34 @@ fn why(top: &TopState) -> Vec<Line<'static>> {
     lines
 }
 
-fn events(top: &TopState) -> Vec<Line<'static>> {
+fn events(top: &TopState) -> Vec<ScreenLine> {
     let mut lines = vec![title("LAST DECISIONS, NEWEST FIRST")];
     for (name, decision) in top.decisions() {
-        lines.push(Line::from(format!("{} {name}: {}", time::local(&decision.at), decision.because)));
-        lines.extend(decision.steps.iter().map(|step| Line::from(format!("    {step}"))));
+        lines.push(ScreenLine::plain(format!("{} {name}: {}", time::local(&decision.at), decision.because)));
+        lines.extend(decision.steps.iter().map(|step| ScreenLine::plain(format!("    {step}"))));
     }
     lines
 }
 
-fn help() -> Vec<Line<'static>> {
-    let keys = KEYS.iter().map(|(key, meaning)| Line::from(format!("{key:12}{meaning}")));
+fn help() -> Vec<ScreenLine> {
+    let keys = KEYS.iter().map(|(key, meaning)| ScreenLine::plain(format!("{key:12}{meaning}")));
     [title("KEYS")].into_iter().chain(keys).collect()
 }
 
-fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<Line<'static>> {
+fn confirm(top: &TopState, leader: &str, candidate: &str) -> Vec<ScreenLine> {
     let mut lines = vec![
         title(format!("SWITCH OVER TO {candidate}?")),
-        Line::from(format!("{candidate} becomes the primary. {leader} becomes a replica.")),
-        Line::from(format!(
+        ScreenLine::plain(format!("{candidate} becomes the primary. {leader} becomes a replica.")),
+        ScreenLine::plain(format!(
             "Clients cannot write for about a second, and their open transactions on {leader} end with an error."
         )),
     ];
     let obstacle = top.picture.member_list.member(candidate).and_then(|member| top.obstacle(member));
     if let Some(obstacle) = obstacle.filter(|text| !text.is_empty()) {
-        lines.push(Line::from(format!("It will probably be refused, because of {candidate}: {obstacle}")));
+        lines.push(ScreenLine::plain(format!(
+            "It will probably be refused, because of {candidate}: {obstacle}"
+        )));
     }
-    lines.extend([Line::default(), title("Press y to do it, or any other key to change nothing.")]);
+    lines.extend([ScreenLine::default(), title("Press y to do it, or any other key to change nothing.")]);
     lines
 }

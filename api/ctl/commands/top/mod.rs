@@ -4,6 +4,7 @@
 mod draw;
 mod read;
 mod state;
+mod terminal;
 #[cfg(test)]
 mod tests;
 
@@ -11,17 +12,17 @@ use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use crossterm::event::{self, Event, KeyCode, KeyEventKind};
 use dcs::Moment;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cluster::ClusterAccess;
 use crate::commands::switchover;
 use crate::commands::top::state::{KeyAction, TopState};
+use crate::commands::top::terminal::FullScreen;
 use crate::output::{prompt, report};
 
 /// Time between two questions to the cluster.
@@ -29,32 +30,28 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The ages on the screen are updated after this time.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where the view is shown. Dropping it restores the terminal, and so does a panic.
+/// Where the view is shown.
 enum Screen {
-    Terminal(DefaultTerminal),
+    Terminal(FullScreen),
     /// Standard output, with the text that was printed last.
     Batch(String),
 }
 
 impl Screen {
     fn open(batch: bool) -> anyhow::Result<Self> {
-        if batch {
-            prompt::keep_notes(true);
-            return Ok(Self::Batch(String::new()));
-        }
-        let screen = ratatui::try_init().map(Self::Terminal);
-        match screen {
-            Ok(_) => drop(prompt::keep_notes(true)),
-            Err(_) => ratatui::restore(),
-        }
-        screen.context("the terminal cannot show a full-screen view: run matriarchctl list")
+        let no_screen = "the terminal cannot show a full-screen view: run matriarchctl list";
+        let screen = if batch {
+            Self::Batch(String::new())
+        } else {
+            Self::Terminal(FullScreen::open().context(no_screen)?)
+        };
+        prompt::keep_notes(true);
+        Ok(screen)
     }
 
     fn show(&mut self, state: &mut TopState) -> anyhow::Result<()> {
         match self {
-            Self::Terminal(terminal) => {
-                terminal.draw(|frame| draw::draw(state, frame, Moment::now()))?;
-            }
+            Self::Terminal(terminal) => terminal.show(|size| draw::draw(state, size, Moment::now()))?,
             Self::Batch(last) => {
                 let asked =
                     |name: &str| std::env::var(name).ok()?.parse::<u16>().ok().map(|size| size.clamp(1, 500));
@@ -73,9 +70,6 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         prompt::keep_notes(false);
-        if matches!(self, Self::Terminal(_)) {
-            ratatui::restore();
-        }
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::recording::DecisionSummary;
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use dcs::{HistoryRow, Moment};
-use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
 use crate::cluster::members::ListedMember;

@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use api::overview::MemberReport;
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use dcs::{HistoryRow, Lsn, Moment, Timeline};
-use ratatui::Terminal;
-use ratatui::backend::TestBackend;
-use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use ratatui::style::Color;
 use serde_json::{Value, json};
 
 use crate::cluster::members::MemberList;
@@ -190,10 +187,9 @@ fn texts_have_no_control_characters_and_colours_can_be_off() {
     for color in [true, false] {
         let mut top = view(strange.clone());
         top.color = color;
-        let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
-        terminal.draw(|frame| draw(&mut top, frame, Moment::default())).unwrap();
-        let cells = terminal.backend().buffer().content();
-        assert!(cells.iter().all(|cell| !cell.symbol().contains(char::is_control)));
-        assert_eq!(cells.iter().any(|cell| cell.fg != Color::Reset), color);
+        let lines = draw(&mut top, (80, 24), Moment::default());
+        assert!(lines.iter().any(|line| line.text.contains("[2Jred")));
+        assert!(lines.iter().all(|line| !line.text.contains(char::is_control)));
+        assert_eq!(lines.iter().any(|line| line.style.foreground_color.is_some()), color);
     }
 }
