@@ -1,13 +1,15 @@
 //! The lease thread, the daemon, the fencer or Postgres gets too little CPU time on the leader's
 //! host. Two servers must never take writes at the same time, and the cluster must recover
-//! afterwards.
+//! afterwards. A server that is only busy with logins stays the primary.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use chaos::cluster::hosts::{HostKind, netns};
+use chaos::cluster::packages;
 use chaos::fault::cpu_limit::{CpuContention, DutyCycle, Throttle};
 use chaos::workload::verified::one_writer;
-use chaos::{BorrowedCluster, ClusterNode, Workload, until};
+use chaos::{BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, Workload, until};
 use dcs::Moment;
 
 use crate::THREE;
@@ -85,4 +87,36 @@ async fn a_lease_thread_that_starves() {
     cluster.wait_healthy(LONG).await.unwrap();
     cluster.explain(workload.wait_acks_after(Moment::now(), LONG).await).unwrap();
     one_writer(&workload.stop().await).unwrap();
+}
+
+/// Thousands of clients that connect at once fill the queue of the port, and the kernel drops new connections.
+/// A filter does the same here, for the daemon's own connections. The leader stays, also without its session.
+#[tokio::test]
+async fn a_full_queue_of_connections_is_no_failure() {
+    if let Err(why) = netns::works().await {
+        return eprintln!("not tested: {why:#}");
+    }
+    let spec = Spec::new(HaProgram::Matriarch, 2).with_hosts(HostKind::Namespaces);
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let epoch = async || cluster.store.get(&cluster.key("leader")).await.unwrap().map(|key| key.created);
+    let before = epoch().await;
+    let mut filter = std::process::Command::new(packages::find("nft").unwrap());
+    filter.arg(
+        "table inet full { chain input { type filter hook input priority 0; iif lo tcp dport 5432 tcp flags syn drop; }; }",
+    );
+    assert!(netns::spawn_on(&leader.dir, &mut filter).unwrap().wait().unwrap().success());
+    let end_session =
+        "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'matriarch'";
+    for sql in ["select 1", end_session] {
+        leader.sql(sql).await.unwrap();
+        let began = Moment::now();
+        let stays = until(LONG, "the leader to stay for longer than its lease", async || {
+            let is_over = Moment::now().since(began) > cluster.ttl() + Duration::from_secs(3);
+            Ok((is_over && leader.code("/primary").await == 200).then_some(()))
+        });
+        cluster.explain(stays.await).unwrap();
+        assert_eq!(epoch().await, before, "{}", cluster.report());
+    }
+    assert!(leader.log().contains("too many clients connect at once"), "{}", cluster.report());
 }

@@ -13,13 +13,14 @@ use crate::instance::data_dir::DataDirReader;
 use crate::instance::standby_timeline::StandbyTimeline;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
+use crate::postgres::connection_test::{self, ConnectionTest};
 use crate::postgres::controldata::ControlFile;
 use crate::postgres::process::{FoundProcesses, PidFile, Postmaster};
 use crate::postgres::progress::ReplayRate;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 use crate::postgres::status_query::ServerStatus;
 use crate::postgres::timeline_switch::MissingSegment;
-use crate::postgres::{controldata, process, start_stop, status_query};
+use crate::postgres::{controldata, process, start_stop};
 use crate::settings::Settings;
 
 /// How often the server is checked without an event. REST requests trigger a new check if the last
@@ -44,6 +45,8 @@ const MAX_IDLE_STATUS_AGE: Duration = Duration::from_millis(3900);
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay before a silent server is tried again.
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Why the daemon gets no session while the server is busy with other logins.
+const TOO_MANY_LOGINS: &str = "too many clients connect at once (use a connection pool, such as PgBouncer)";
 
 /// The local Postgres.
 #[derive(Debug, Default)]
@@ -86,6 +89,8 @@ struct ServerHealth {
     refusing_since: Option<Moment>,
     /// When the last complete status was requested.
     last_asked: Moment,
+    /// The server's socket that the daemon does not use for its sessions.
+    other_host: Option<String>,
 }
 
 /// When the server stopped or began to stop.
@@ -267,13 +272,15 @@ impl Instance {
     /// Returns true once for each new postmaster, when its `postmaster.pid` is complete.
     pub fn is_new(&mut self, settings: &Settings) -> bool {
         let Some(pid) = self.postmaster.as_ref().map(|postmaster| postmaster.pid()) else { return false };
-        let has_status =
-            || PidFile::read(&settings.paths.pid_file()).is_some_and(|file| !file.status.is_empty());
-        let is_new = self.known_server != Some(pid) && has_status();
-        if is_new {
-            self.known_server = Some(pid);
+        if self.known_server == Some(pid) {
+            return false;
         }
-        is_new
+        let file = PidFile::read(&settings.paths.pid_file()).filter(|file| !file.status.is_empty());
+        let Some(file) = file else { return false };
+        self.known_server = Some(pid);
+        self.health.other_host =
+            connection_test::other_host(&settings.server.host, &file, &settings.paths.data_dir);
+        true
     }
 
     /// Returns when the postmaster has ended. Pends forever if none runs.
@@ -435,6 +442,11 @@ impl Instance {
                     Some(advice) => self.note_refused_login(format!("{why} ({advice})"), now),
                     None => self.note_refused_login(why, now),
                 },
+                None if error.code().is_none()
+                    && self.try_sockets(settings).await == ConnectionTest::Busy =>
+                {
+                    self.note_refused_login(TOO_MANY_LOGINS.to_owned(), Moment::now());
+                }
                 None => {
                     if let Some(why) =
                         error.server_error().filter(|why| self.log_limit.allows("open", why, now))
@@ -470,12 +482,18 @@ impl Instance {
     /// The last time at which the server accepted a new connection, at most `now`.
     async fn test_connection(&mut self, settings: &Settings, now: Moment) -> Moment {
         if now.since(self.health.last_connected) >= CONNECTION_TEST_INTERVAL {
-            match status_query::test_connection(&settings.local(), QUERY_TIMEOUT).await {
-                Ok(()) => (self.health.last_connected, self.health.refusing_since) = (now, None),
-                Err(_) => self.health.refusing_since = self.health.refusing_since.or(Some(now)),
+            if self.try_sockets(settings).await == ConnectionTest::Failed {
+                self.health.refusing_since.get_or_insert(now);
+            } else {
+                (self.health.last_connected, self.health.refusing_since) = (now, None);
             }
         }
         self.health.last_connected.min(now)
+    }
+
+    async fn try_sockets(&self, settings: &Settings) -> ConnectionTest {
+        let (server, other_host) = (&settings.server, self.health.other_host.as_deref());
+        connection_test::test(&server.host, server.port, other_host, QUERY_TIMEOUT).await
     }
 
     /// The server refuses our login but serves clients. A primary stays a primary while its

@@ -3,6 +3,7 @@
 
 pub mod clone;
 pub mod conf;
+pub mod connection_test;
 pub mod conninfo;
 pub mod controldata;
 pub mod files;

@@ -452,17 +452,18 @@ fn nothing_becomes_writable_too_late() {
 /// F38: a suspended postmaster accepts no connections, although an open session still answers.
 #[test]
 fn refused_connections_are_noticed() {
-    use crate::postgres::status_query;
+    use crate::postgres::connection_test::{ConnectionTest, test};
     real(async |bench: &TestDir| {
         let (node, postmaster, session) = bench.primary("n1").await;
-        status_query::test_connection(&node.target(), LONG).await.unwrap();
+        let target = node.target();
+        let (host, port) = (target.host.as_str(), target.port);
+        assert_eq!(test(host, port, None, LONG).await, ConnectionTest::Accepted);
         postmaster.signal(Signal::STOP).unwrap();
         assert!(!session.status().await.unwrap().in_recovery);
-        let shut =
-            status_query::test_connection(&node.target(), Duration::from_millis(300)).await.unwrap_err();
-        assert_eq!(shut.kind(), std::io::ErrorKind::TimedOut);
+        assert_eq!(test(host, port, Some(host), Duration::from_millis(300)).await, ConnectionTest::Failed);
         postmaster.signal(Signal::CONT).unwrap();
-        status_query::test_connection(&node.target(), LONG).await.unwrap();
+        assert_eq!(test(host, port, None, LONG).await, ConnectionTest::Accepted);
+        assert_eq!(test("/nonexistent", port, Some(host), LONG).await, ConnectionTest::Failed);
     });
 }
 
