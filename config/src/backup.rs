@@ -21,6 +21,9 @@ const VERIFY: &str = "0 5 * * *";
 const ARCHIVE_MODE: &str = "postgresql.parameters.archive_mode";
 /// A lost host should lose at most a minute. The rest of it is for archiving the segment.
 const ARCHIVE_TIMEOUT: &str = "50s";
+/// Gives a backup about a tenth of the CPU time of one busy session. With 19 it would be 1.5 percent, and
+/// a backup on a host that is always busy would hardly advance.
+const NICE: u8 = 10;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The name of the shell function in `restore_command` that looks for [`promotion_file`].
 pub const UNLESS_PROMOTING: &str = "unless_promoting";
@@ -36,6 +39,8 @@ pub struct BackupConfig {
     pub commands: Option<BackupCommands>,
     /// True if pgBackRest reads the files from a replica, if there is one that it can reach.
     pub from_replica: bool,
+    /// The value for `nice -n` of backups, verifications and drills, from 0 to 19.
+    pub nice: u8,
     /// The restore drills.
     pub drill: DrillSettings,
     /// The times of full backups.
@@ -158,6 +163,9 @@ impl BackupConfig {
             stanza: text("stanza").unwrap_or_else(|| scope.to_owned()),
             commands: BackupCommands::read(document),
             from_replica: read::boolean(document, "backup.from_replica", false),
+            nice: read::integer(document, "backup.nice")
+                .and_then(|nice| nice.try_into().ok())
+                .unwrap_or(NICE),
             drill: DrillSettings::read(document),
             schedule: schedule("schedule").or_else(|| CronSchedule::read(NIGHTLY))?,
             incremental_schedule: schedule("incremental_schedule"),
@@ -333,6 +341,12 @@ mod tests {
         assert_eq!((backup.repository, problems), (there, vec![]));
         let now: ZonedDateTime = "2026-12-24T01:59:00+00:00[UTC]".parse().unwrap();
         assert_eq!(backup.schedule.last(&now).unwrap().to_string(), "2026-12-23T02:00:00+00:00[UTC]");
+    }
+
+    #[test]
+    fn the_priority_is_low_unless_it_is_set() {
+        assert_eq!(read(&json!({"repository": "/b"})).0.unwrap().nice, 10);
+        assert_eq!(read(&json!({"repository": "/b", "nice": 0})).0.unwrap().nice, 0);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Puts the processes of a node into a control group (cgroup) that limits their CPU or memory.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
@@ -10,6 +11,8 @@ use crate::fault::FaultedCluster;
 /// Where cgroups are mounted. Version 2 has all controllers in one tree, version 1 a directory for
 /// each.
 const ROOT: &str = "/sys/fs/cgroup";
+/// Time limit for moving all processes out of a group.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A control group. Its limits apply to all processes in it.
 #[derive(Debug)]
@@ -86,16 +89,18 @@ impl LimitedCgroup {
             return Ok(());
         }
         let above = self.0.parent().context("a control group has a parent")?.join("cgroup.procs");
-        for _ in 0..100 {
+        // A process that is ending cannot be moved, and stays in the group until it has ended.
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while Instant::now() < deadline {
             let inside = std::fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default();
-            if inside.trim().is_empty() {
-                break;
-            }
             inside.lines().for_each(|pid| drop(std::fs::write(&above, pid)));
+            remove(&self.0);
+            if !self.0.exists() {
+                return Ok(());
+            }
+            std::thread::sleep(Duration::from_millis(5));
         }
-        remove(&self.0);
-        anyhow::ensure!(!self.0.exists(), "{} still has processes", self.0.display());
-        Ok(())
+        anyhow::bail!("{} still has processes", self.0.display())
     }
 }
 

@@ -23,7 +23,8 @@ const SLOW_FAULTS: [(Fault, FaultTarget, u64); 10] = [
     (Fault::BusyCpus, FaultTarget::All, 10_000),
     (Fault::Connections(5_000), FaultTarget::Leader, 15_000),
     (Fault::Starved(20), FaultTarget::Leader, 10_000),
-    (Fault::Starved(20), FaultTarget::Replica, 5_000),
+    // A replica often needs less than 20 percent.
+    (Fault::Starved(5), FaultTarget::Replica, 5_000),
     (Fault::DiskStalls, FaultTarget::Leader, 2_000),
     (Fault::DiskStalls, FaultTarget::Replica, 2_000),
     (Fault::PacketsDelayed(300), FaultTarget::Leader, 10_000),

@@ -119,6 +119,7 @@ async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     settings["backup"]["credentials_file"] = json!(storage.write("keys", keys));
     let options = &mut settings["backup"]["options"];
     options["repo1-s3-endpoint"] = json!(format!("{}:{}", storage.host, storage.port));
+    options["compress-type"] = json!("lz4");
     options["repo1-s3-uri-style"] = json!("path");
     options["repo1-storage-ca-file"] = json!(storage.dir.join("cert.pem"));
     settings["drill"] = json!({"amcheck": false, "checksums": ["orders"]});
@@ -182,11 +183,17 @@ async fn barman_works_through_commands() {
     done(&cluster, &["restore", "--to", &before]).await;
     done(&cluster, &["restore", "--accept", "--force"]).await;
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
-    // The drill passes its check, but its restore is too slow.
-    let slow = format!("sleep 1; {}", settings["backup"]["commands"]["restore"].as_str().unwrap());
+    // The drill passes its check, but its restore is too slow. The restore fails without its priority.
+    let restore = settings["backup"]["commands"]["restore"].as_str().unwrap();
+    let nice = (rustix::process::getpriority_process(None).unwrap() + 1).min(19);
+    let slow = format!("test $(nice) = {nice} || exit 1; sleep 1; {restore}");
     let drill = json!({"amcheck": false, "checksums": "orders", "max_duration": 1});
-    change_settings(&cluster, leader, json!({"drill": drill, "backup": {"commands": {"restore": slow}}}))
-        .await;
+    change_settings(
+        &cluster,
+        leader,
+        json!({"drill": drill, "backup": {"nice": 1, "commands": {"restore": slow}}}),
+    )
+    .await;
     leader.sql("alter system set archive_timeout = 2").await.unwrap();
     leader.sql("select pg_reload_conf()").await.unwrap();
     let text = refused(&cluster, &["backup", "drill"], "drill.max_duration is 1 s").await;

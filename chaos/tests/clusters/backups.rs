@@ -60,6 +60,8 @@ pub async fn start_with(cluster: &Cluster, settings: &Value) {
         if settings.get("drill").is_some() {
             node.edit(&json!({"bootstrap": {"dcs": quick}})).unwrap();
         }
+        // With its usual low priority, a backup gets almost no CPU time while the other tests run.
+        node.edit(&json!({"bootstrap": {"dcs": {"backup": {"nice": 0}}}})).unwrap();
         node.edit(&json!({"bootstrap": {"dcs": settings}})).unwrap();
         node.start().unwrap();
     }

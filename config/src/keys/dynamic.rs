@@ -164,6 +164,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "false",
         "pgBackRest reads the files from a replica, over SSH. If that fails, it reads them from the leader.",
     ),
+    dynamic(
+        "backup.nice",
+        ValueType::Integer(0, 19),
+        "10",
+        "The CPU priority of backups, verifications and drills, as for nice -n. 0 is that of the clients.",
+    ),
     dynamic("backup.retention", ValueType::Seconds(86_400), "14d", "How long a full backup is kept."),
     dynamic(
         "backup.credentials_file",

@@ -25,6 +25,8 @@ pub(super) struct CommandTool {
     retention: Duration,
     data_dir: PathBuf,
     server: ConnectTarget,
+    /// The priority of backups and verifications.
+    background: CpuPriority,
 }
 
 /// One backup in the output of `backup.commands.list`.
@@ -50,6 +52,7 @@ impl CommandTool {
             retention: backup.retention,
             data_dir: settings.paths.data_dir.clone(),
             server: settings.local(),
+            background: CpuPriority(backup.nice),
         }
     }
 
@@ -78,7 +81,7 @@ impl CommandTool {
     ) -> anyhow::Result<Vec<BackupEntry>> {
         let output = require_success(
             "list",
-            self.shell(&self.commands.list, CpuPriority::Normal).run(SHORT_TIMEOUT).await?,
+            self.shell(&self.commands.list, CpuPriority::NORMAL).run(SHORT_TIMEOUT).await?,
         )?;
         let backups = parse(&output.stdout, &self.repository, cluster)?;
         if let Ok(known) = known {
@@ -91,10 +94,10 @@ impl CommandTool {
         ensure!(kind == "full", "backup.commands makes only full backups: run matriarchctl backup run");
         require_success(
             "backup",
-            self.shell(&self.commands.backup, CpuPriority::Low).run(LONG_TIMEOUT).await?,
+            self.shell(&self.commands.backup, self.background).run(LONG_TIMEOUT).await?,
         )?;
         if let Some(expire) = &self.commands.expire {
-            require_success("expire", self.shell(expire, CpuPriority::Low).run(LONG_TIMEOUT).await?)?;
+            require_success("expire", self.shell(expire, self.background).run(LONG_TIMEOUT).await?)?;
         }
         Ok(())
     }
@@ -109,7 +112,7 @@ impl CommandTool {
                 "backup.commands.verify is not set: set it, or test the backups with matriarchctl backup drill"
             )
         };
-        let output = self.shell(line, CpuPriority::Low).run(LONG_TIMEOUT).await?;
+        let output = self.shell(line, self.background).run(LONG_TIMEOUT).await?;
         Ok(require_success("verify", output).err().map(|error| error.to_string()).into_iter().collect())
     }
 

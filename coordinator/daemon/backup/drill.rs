@@ -44,7 +44,7 @@ pub(super) async fn clean_up(settings: &Settings) -> anyhow::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).context("reading where the last drill ran"),
     };
-    let server = ScratchServer::new(settings, place, PORT, CpuPriority::Low);
+    let server = ScratchServer::new(settings, place, PORT, CpuPriority::NORMAL);
     ensure!(
         server.paths.data_dir.ends_with(name(settings)),
         "{} is damaged: remove it",
@@ -134,7 +134,8 @@ impl RestoreDrill<'_> {
         let (settings, drill) = (self.settings, &self.backup.drill);
         let parent =
             drill.directory.clone().unwrap_or_else(|| config::backup_folder(&settings.paths.data_dir));
-        let server = ScratchServer::new(settings, parent.join(name(settings)), PORT, CpuPriority::Low);
+        let server =
+            ScratchServer::new(settings, parent.join(name(settings)), PORT, CpuPriority(self.backup.nice));
         let size = scratch::expected_size(settings, plan).await;
         self.check_allowed(size)?;
         server.check_space(settings, size).await?;

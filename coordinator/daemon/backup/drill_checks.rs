@@ -8,7 +8,7 @@ use api::backups::DrillResult;
 use config::DrillSettings;
 
 use super::scratch::ScratchServer;
-use super::tool::{CpuPriority, LONG_TIMEOUT};
+use super::tool::LONG_TIMEOUT;
 use crate::postgres::ConnectTarget;
 use crate::postgres::query::{PostgresSession, SessionTimeouts};
 
@@ -156,7 +156,7 @@ async fn query(copy: &PostgresSession, sql: &str, expected: &str) -> anyhow::Res
 
 async fn amcheck(server: &ScratchServer) -> anyhow::Result<String> {
     let address = &server.address;
-    let program = CpuPriority::Low.program(server.paths.program("pg_amcheck"));
+    let program = server.priority.program(server.paths.program("pg_amcheck"));
     let output = program
         .args(["--all", "--install-missing", "--heapallindexed", "--no-password"])
         .args(["-h", &address.host, "-p", &address.port.to_string(), "-U", &address.login.user])

@@ -41,6 +41,8 @@ pub(super) struct PgBackRest {
     repository: String,
     /// The superuser, and the database to which it connects.
     login: (String, String),
+    /// The priority of backups and verifications.
+    background: CpuPriority,
 }
 
 /// The part of `info --output=json` that we use.
@@ -162,6 +164,7 @@ impl PgBackRest {
             stanza: backup.stanza.clone(),
             password,
             repository: place(settings, backup),
+            background: CpuPriority(backup.nice),
         };
         if is_new {
             let new = Self { file: draft, ..tool.clone() };
@@ -193,7 +196,7 @@ impl PgBackRest {
     }
 
     fn command(&self, command: &str) -> Program {
-        self.command_with(command, CpuPriority::Normal)
+        self.command_with(command, CpuPriority::NORMAL)
     }
 
     fn command_with(&self, command: &str, priority: CpuPriority) -> Program {
@@ -288,11 +291,11 @@ impl PgBackRest {
         replica: Option<(&str, &ReplicaFiles)>,
         progress: impl FnMut(f64),
     ) -> anyhow::Result<()> {
-        let mut program = self.command_with("backup", CpuPriority::Low).arg(format!("--type={kind}"));
+        let mut program = self.command_with("backup", self.background).arg(format!("--type={kind}"));
         if let Some((host, files)) = replica {
             let (user, database) = &self.login;
             let login = [format!("--pg2-user={user}"), format!("--pg2-database={database}")];
-            program = program.args(replica_options(host, files)?).args(login);
+            program = program.args(replica_options(host, files, self.background)?).args(login);
         }
         require_success(&run_with_progress(program, progress).await?, "the backup")
     }
@@ -350,7 +353,7 @@ impl PgBackRest {
 
     /// Reads all files of the repository, which must have these backups.
     pub(super) async fn verify(&self, backups: &[BackupEntry]) -> anyhow::Result<VerifyReport> {
-        let program = self.command_with("verify", CpuPriority::Low);
+        let program = self.command_with("verify", self.background);
         let output = program
             .args(["--output=text", "--verbose", "--log-level-console=info"])
             .run(LONG_TIMEOUT)
@@ -384,7 +387,7 @@ impl StanzaBackup {
 }
 
 /// Returns the options with which a backup reads the files of a replica over SSH.
-fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<String>> {
+fn replica_options(host: &str, files: &ReplicaFiles, priority: CpuPriority) -> anyhow::Result<Vec<String>> {
     // pgBackRest gives these values to the shell of the replica without quotes.
     let is_plain =
         |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "/-_.:+@".contains(letter));
@@ -398,11 +401,7 @@ fn replica_options(host: &str, files: &ReplicaFiles) -> anyhow::Result<Vec<Strin
         "--backup-standby".to_owned(),
         format!("--pg2-host={host}"),
         format!("--pg2-host-user={system_user}"),
-        format!(
-            "--pg2-host-cmd=PGPASSFILE={} nice -n {} pgbackrest",
-            passwords.display(),
-            CpuPriority::Low.niceness()
-        ),
+        format!("--pg2-host-cmd=PGPASSFILE={} nice -n {} pgbackrest", passwords.display(), priority.0),
         format!("--pg2-host-config={}", file.display()),
         format!("--pg2-path={data_dir}"),
         format!("--pg2-port={port}"),

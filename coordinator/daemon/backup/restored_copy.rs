@@ -57,7 +57,7 @@ impl ServedCopy {
             }
             None => usual_place(&settings).data_dir,
         };
-        let server = ScratchServer::new(&settings, place, PORT, CpuPriority::Normal);
+        let server = ScratchServer::new(&settings, place, PORT, CpuPriority::NORMAL);
         Self { settings, state, server, copy }
     }
 

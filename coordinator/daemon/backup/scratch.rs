@@ -36,7 +36,7 @@ const HBA: &str = "matriarch.copy.hba.conf";
 pub(super) struct ScratchServer {
     pub paths: Paths,
     pub address: ConnectTarget,
-    priority: CpuPriority,
+    pub priority: CpuPriority,
 }
 
 /// What a restore must know about the running cluster.

@@ -21,28 +21,17 @@ pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for a backup, a verification or a restore.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// How much CPU time a program gets on a busy host.
+/// How much CPU time a program gets on a busy host: the value for `nice -n`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CpuPriority {
-    /// As much as the sessions of clients, because an operator waits for it.
-    Normal,
-    /// About a tenth of what one busy session gets. With the lowest priority (`nice -n 19`) it would be
-    /// 1.5 percent, and a backup on a host that is always busy would hardly advance.
-    Low,
-}
+pub(super) struct CpuPriority(pub u8);
 
 impl CpuPriority {
-    /// Returns the value for `nice -n`.
-    pub(super) fn niceness(self) -> &'static str {
-        match self {
-            Self::Normal => "0",
-            Self::Low => "10",
-        }
-    }
+    /// As much as the sessions of clients, because an operator waits for the program.
+    pub(super) const NORMAL: Self = Self(0);
 
     /// Returns a program that runs with this priority.
     pub(super) fn program(self, path: impl Into<PathBuf>) -> Program {
-        Program::with_niceness(path, self.niceness())
+        Program::with_niceness(path, &self.0.to_string())
     }
 }
 

@@ -52,5 +52,9 @@ impl CompleteDataDir {
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
+    let (sender, result) = tokio::sync::oneshot::channel();
+    // With one type for all callers, the code of tokio's task is compiled only once.
+    let task: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
+    tokio::task::spawn_blocking(task).await.map_err(std::io::Error::other)?;
+    result.await.map_err(std::io::Error::other)?
 }
