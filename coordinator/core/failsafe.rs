@@ -79,6 +79,7 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     let needs_no_promise = records.iter().all(|record| record.promises_needed() == 0);
     let pause = if needs_no_promise { request_interval(seen) } else { Duration::ZERO };
     if let Some((sent, span)) = sufficient_promises(seen, &records, epoch)
+        && seen.now < sent + span
         && is_newer(memory.lease.promises, (epoch, sent), pause)
     {
         memory.lease.promises = Some((epoch, sent));
@@ -92,7 +93,7 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     }
     steps.extend(slots::advance_without_store(seen, &mut memory));
     let agrees = |name: &&NodeName| {
-        circle.contains(*name) && missing_promise(name, leaves.get(*name), epoch).is_none()
+        circle.contains(*name) && missing_promise(seen, name, leaves.get(*name), epoch).is_none()
     };
     let because = match records
         .iter()
@@ -100,7 +101,7 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     {
         true => Reason::FailsafeLeads,
         false => {
-            let open = circle.iter().filter_map(|name| missing_promise(name, leaves.get(*name), epoch));
+            let open = circle.iter().filter_map(|name| missing_promise(seen, name, leaves.get(*name), epoch));
             let open = open.collect::<Vec<_>>().join("; ");
             Reason::FailsafeAsks { all: records.iter().any(|record| !record.majority), open }
         }
@@ -156,11 +157,17 @@ fn is_newer(last: Option<(Epoch, Moment)>, (epoch, sent): (Epoch, Moment), pause
     last.is_none_or(|(before, at)| before != epoch || (sent > at && sent.since(at) >= pause))
 }
 
-/// Returns what is missing from this member: a refusal or no answer.
-fn missing_promise(name: &NodeName, promise_answer: Option<&FailsafeAnswer>, epoch: Epoch) -> Option<String> {
-    let given = promise_answer
-        .is_some_and(|promise_answer| promise_answer.given.is_some_and(|given| given.epoch == epoch));
-    match promise_answer.map(|promise_answer| &promise_answer.reply) {
+/// Returns what is missing from this member: a refusal or no answer. A promise that has ended, for
+/// example from an earlier outage of the store, is no answer.
+fn missing_promise(
+    seen: &Observation,
+    name: &NodeName,
+    answer: Option<&FailsafeAnswer>,
+    epoch: Epoch,
+) -> Option<String> {
+    let is_valid = |given: MemberPromise| given.epoch == epoch && seen.now < given.sent + given.span;
+    let given = answer.and_then(|answer| answer.given).is_some_and(is_valid);
+    match answer.map(|answer| &answer.reply) {
         Some(FailsafeReply::Refused(why)) => Some(alloc::format!("{name} does not ({why})")),
         Some(FailsafeReply::Promised) if given => None,
         _ => Some(alloc::format!("{name} has not answered")),
@@ -213,7 +220,7 @@ pub fn ask_for_votes(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let due = open.iter().filter(|name| is_due(seen, votes.get(**name)));
     let names: BTreeSet<NodeName> = due.copied().cloned().collect();
     let open: Vec<String> =
-        open.iter().filter_map(|name| missing_promise(name, votes.get(*name), epoch)).collect();
+        open.iter().filter_map(|name| missing_promise(seen, name, votes.get(*name), epoch)).collect();
     let because = Reason::NeedVotes { needed: voters.votes_needed(), open: open.join("; ") };
     let ask = (!names.is_empty()).then_some(Step::RequestVotes { names, epoch });
     let mut memory = memory.clone();

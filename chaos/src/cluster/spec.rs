@@ -129,6 +129,8 @@ pub struct Spec {
     pub hosts: HostKind,
     /// The file system of the data directories' own volumes. `None` for no such volumes.
     pub volumes: Option<FileSystem>,
+    /// True if the embedded store has its files on these volumes too.
+    pub store_on_volume: bool,
     /// True if tests can change the wall clock of the hosts.
     pub clocks: bool,
     /// The safety that the daemons lack on purpose. They are a separate build.
@@ -157,6 +159,7 @@ impl Spec {
             relay: false,
             hosts: HostKind::Plain,
             volumes: None,
+            store_on_volume: false,
             clocks: false,
             canary: None,
             older: None,
@@ -321,7 +324,7 @@ impl Spec {
             (false, HostKind::Namespaces | HostKind::Plain) => Value::Null,
         };
         json!({"raft": {
-            "data_dir": dir.join("raft"),
+            "data_dir": dir.join(if self.store_on_volume { "disk/raft" } else { "raft" }),
             "self_addr": store_address(index, net),
             "bind_addr": bind,
             "partner_addrs": others.collect::<Vec<_>>(),

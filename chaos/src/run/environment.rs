@@ -74,6 +74,8 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
     spec.scope = "chaos".to_owned();
     spec.etcd = if schedule.store == StoreKind::Etcd { 3 } else { 0 };
     spec.volumes = schedule.wants(FaultRequirement::Volumes).then_some(disk::FileSystem::Ext4);
+    // In other runs a volume can fail for good. The member of the store would then need a new directory.
+    spec.store_on_volume = spec.volumes.is_some() && schedule.name == crate::scenarios::SLOW;
     spec.clocks = schedule.wants(FaultRequirement::Faketime);
     spec.canary = schedule.canary;
     spec.older = machine.older.clone().filter(|_| schedule.wants(FaultRequirement::Older));

@@ -170,11 +170,16 @@ impl Schedule {
     #[must_use]
     pub fn slow(seed: u64, store: StoreKind, commits: CommitMode, duration_ms: u64) -> Self {
         let mut random = Rng::with_seed(seed);
+        let ttl = config::new_cluster_ttl(store == StoreKind::Raft, commits == CommitMode::Async);
+        // With a CPU limit, the daemon of a busy primary can wait a second for the CPU. A short lease then ends.
+        let is_too_much =
+            |fault, on| ttl < 5 && matches!((fault, on), (Fault::Starved(_), FaultTarget::Leader));
         let mut faults = Vec::new();
         let mut at = CALM_MS;
         while at < duration_ms {
             // Every kind occurs once in each round, so that a short run has them all.
-            let mut round = SLOW_FAULTS;
+            let mut round = SLOW_FAULTS.to_vec();
+            round.retain(|(fault, on, _)| !is_too_much(*fault, *on));
             random.shuffle(&mut round);
             for (fault, on, for_ms) in round {
                 faults.push(ScheduledFault { at_ms: at, for_ms, on, fault });
@@ -188,7 +193,7 @@ impl Schedule {
             store,
             commits,
             failsafe: true,
-            ttl: config::new_cluster_ttl(store == StoreKind::Raft, commits == CommitMode::Async),
+            ttl,
             duration_ms: at,
             converge_ms: 60_000,
             canary: None,
