@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let settings = ServerSettings { listen, ..ServerSettings::default() };
     let server = RestServer::bind(
         &settings,
-        ServerInputs { status, seen, node, refresh: None, recollection: Default::default() },
+        ServerInputs { status, seen, node, refresh: None, recent_decisions: Default::default() },
     )?;
     println!("{}", server.address()?);
     let (stop, stopped) = watch::channel(false);

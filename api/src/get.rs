@@ -128,7 +128,7 @@ pub(crate) async fn why(State(node): GetState, known: StatusAndView, uri: Uri) -
                 "since must be a time with its zone, such as ?since=2026-11-20T09:04:00Z",
             );
         }
-        (last, since) => Some(node.recollection.latest(last.flatten(), since.flatten())),
+        (last, since) => Some(node.recent_decisions.latest(last.flatten(), since.flatten())),
     };
     response::json(200, documents::why(&known.status, history.as_deref()))
 }

@@ -112,7 +112,7 @@ pub struct ServerInputs {
     /// and updates the status. If `None`, `/patroni` never waits.
     pub refresh: Option<Arc<Notify>>,
     /// The latest decisions of the node.
-    pub recollection: RecentDecisions,
+    pub recent_decisions: RecentDecisions,
 }
 
 /// Why the server could not start or use new settings.

@@ -48,7 +48,7 @@ pub(crate) struct ApiState {
     pub(crate) seen: watch::Receiver<WatchedView>,
     pub(crate) node: mpsc::Sender<PendingCommand>,
     pub(crate) refresh: Option<Arc<Notify>>,
-    pub(crate) recollection: RecentDecisions,
+    pub(crate) recent_decisions: RecentDecisions,
     pub(crate) policy: ArcSwap<ApiPolicy>,
     pub(crate) requests: AtomicU64,
     pub(crate) hostname: String,
@@ -85,7 +85,7 @@ impl CachedDocument {
 
 impl ApiState {
     pub(crate) fn new(
-        ServerInputs { status, seen, node, refresh, recollection }: ServerInputs,
+        ServerInputs { status, seen, node, refresh, recent_decisions }: ServerInputs,
         policy: ApiPolicy,
         starting: Option<Moment>,
     ) -> Self {
@@ -95,7 +95,7 @@ impl ApiState {
             seen,
             node,
             refresh,
-            recollection,
+            recent_decisions,
             policy: ArcSwap::from_pointee(policy),
             requests: AtomicU64::new(0),
             refusals: Mutex::default(),
@@ -110,8 +110,8 @@ impl ApiState {
     /// Returns the `/patroni` document. Creates it again only after a change.
     pub(crate) fn document(&self, status: Arc<NodeStatus>, now: Moment) -> Bytes {
         let last = self.rendered.load();
-        let clockwork = CachedDocument::time_fields(&status, now);
-        if Arc::ptr_eq(&last.status, &status) && clockwork == (last.fresh, last.failsafe) {
+        let time_values = CachedDocument::time_fields(&status, now);
+        if Arc::ptr_eq(&last.status, &status) && time_values == (last.fresh, last.failsafe) {
             return last.body.clone();
         }
         let rendered = CachedDocument::new(status, now);

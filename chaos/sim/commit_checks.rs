@@ -38,7 +38,7 @@ pub struct AcknowledgedCommits {
     /// True if the store was restored from a backup.
     pub restored: bool,
     /// A leader that could not know about a later leader.
-    ignorant: Option<NodeName>,
+    unaware_leader: Option<NodeName>,
     /// Number of acknowledged commits.
     pub commits: u64,
     /// Number of commits that an older epoch acknowledged while this was allowed.
@@ -49,7 +49,7 @@ impl AcknowledgedCommits {
     /// True if this node may acknowledge writes in an older epoch than the other node, because it
     /// cannot know better.
     fn is_its_own(&self, name: &NodeName, other: &NodeName) -> bool {
-        self.restored && (name == other || self.ignorant.as_ref() == Some(name))
+        self.restored && (name == other || self.unaware_leader.as_ref() == Some(name))
     }
 }
 
@@ -123,7 +123,7 @@ impl World {
             return;
         }
         self.forget_missing_commits(name);
-        self.checks.commits.ignorant = Some(name.clone());
+        self.checks.commits.unaware_leader = Some(name.clone());
     }
 
     /// Removes commits that this node lacks from those that must not be lost.

@@ -98,7 +98,7 @@ pub struct World {
     clients_due: Option<Moment>,
     /// The text of what happened.
     pub transcript: SimTranscript,
-    roster: Arc<[NodeName]>,
+    node_names: Arc<[NodeName]>,
     mints: u64,
     requests: u64,
     pub(crate) chances: RandomSequences,
@@ -189,10 +189,10 @@ impl World {
 
     /// Returns the node names as a separate copy.
     pub(crate) fn names(&mut self) -> Arc<[NodeName]> {
-        if self.roster.len() != self.nodes.len() {
-            self.roster = self.nodes.keys().cloned().collect();
+        if self.node_names.len() != self.nodes.len() {
+            self.node_names = self.nodes.keys().cloned().collect();
         }
-        self.roster.clone()
+        self.node_names.clone()
     }
 
     pub(crate) fn linked(&self, one: &NodeName, other: &NodeName) -> bool {

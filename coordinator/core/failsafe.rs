@@ -51,29 +51,29 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
         return None;
     }
     // Members that cannot lead are asked too, because their answers keep the slots moving.
-    let circle: BTreeSet<&NodeName> = (view.failsafe.members.iter().flat_map(|record| record.keys()))
+    let to_ask: BTreeSet<&NodeName> = (view.failsafe.members.iter().flat_map(|record| record.keys()))
         .chain(records.iter().flat_map(|record| &record.names))
         .filter(|name| **name != seen.me.name)
         .collect();
-    let leaves = &seen.failsafe.answers;
+    let promises_given = &seen.failsafe.answers;
 
     // A Patroni member that agreed and now refuses has forgotten its answer, and may lead itself.
     // Then stop at once.
     let forgot = |name: &&NodeName| {
-        leaves.get(*name).is_some_and(|promise_answer| {
+        promises_given.get(*name).is_some_and(|promise_answer| {
             let given = promise_answer.given.is_some_and(|given| given.epoch == epoch && given.forgetful);
             given && matches!(promise_answer.reply, FailsafeReply::Refused(_))
         })
     };
     let counts =
         |name: &&NodeName| records.iter().any(|record| !record.majority && record.names.contains(*name));
-    if let Some(name) = circle.iter().copied().filter(counts).find(forgot) {
+    if let Some(name) = to_ask.iter().copied().filter(counts).find(forgot) {
         let because = Reason::FailsafeForgotten(name.clone());
         return Some(step_down::stop(seen, memory.clone(), because, StopMode::Fast));
     }
 
     let ask: BTreeSet<NodeName> =
-        circle.iter().filter(|name| is_due(seen, leaves.get(**name))).copied().cloned().collect();
+        to_ask.iter().filter(|name| is_due(seen, promises_given.get(**name))).copied().cloned().collect();
     let mut memory = memory.clone();
     let mut steps = Vec::new();
     let needs_no_promise = records.iter().all(|record| record.promises_needed() == 0);
@@ -93,7 +93,7 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     }
     steps.extend(slots::advance_without_store(seen, &mut memory));
     let agrees = |name: &&NodeName| {
-        circle.contains(*name) && missing_promise(seen, name, leaves.get(*name), epoch).is_none()
+        to_ask.contains(*name) && missing_promise(seen, name, promises_given.get(*name), epoch).is_none()
     };
     let because = match records
         .iter()
@@ -101,7 +101,9 @@ pub fn keep_primary(seen: &Observation, memory: &Memory, epoch: Epoch) -> Option
     {
         true => Reason::FailsafeLeads,
         false => {
-            let open = circle.iter().filter_map(|name| missing_promise(seen, name, leaves.get(*name), epoch));
+            let open = to_ask
+                .iter()
+                .filter_map(|name| missing_promise(seen, name, promises_given.get(*name), epoch));
             let open = open.collect::<Vec<_>>().join("; ");
             Reason::FailsafeAsks { all: records.iter().any(|record| !record.majority), open }
         }

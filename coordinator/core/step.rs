@@ -144,14 +144,14 @@ impl fmt::Display for Step {
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
             Self::RequestVotes { names, .. } => {
-                f.write_str("seek votes of")?;
+                f.write_str("ask for votes:")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
             Self::RequestPromises(names) => {
-                f.write_str("seek leave of")?;
+                f.write_str("ask for promises:")?;
                 names.iter().try_for_each(|name| write!(f, " {name}"))
             }
-            Self::ExtendLease { .. } => f.write_str("go on by their leave"),
+            Self::ExtendLease { .. } => f.write_str("extend lease by promises"),
             Self::ReadLeaderHistory(of) => write!(f, "read history of {of}"),
             Self::Follow(Some(Upstream { member: Some(member), .. })) => write!(f, "follow {member}"),
             Self::Follow(Some(upstream)) => write!(f, "follow the other cluster at {}", upstream.host),
@@ -172,12 +172,12 @@ impl fmt::Display for Step {
             Self::DeleteSync { .. } => f.write_str("delete sync"),
             Self::SetStandbyNames(names) => write!(f, "synchronous_standby_names '{names}'"),
             Self::TerminateWalSenders(pids) => {
-                f.write_str("end senders to strangers")?;
+                f.write_str("end WAL senders of unknown standbys")?;
                 pids.iter().try_for_each(|pid| write!(f, " {pid}"))
             }
             Self::Begin(task) => write!(f, "begin {task}"),
             Self::Cancel => f.write_str("cancel job"),
-            Self::CheckReinit(id) => write!(f, "seek consent for request {id}"),
+            Self::CheckReinit(id) => write!(f, "check approval of request {id}"),
             Self::Answer(id, reply) => write!(f, "answer request {id}: {reply}"),
             Self::Exit { code } => write!(f, "exit {code}"),
         }

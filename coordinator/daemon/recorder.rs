@@ -32,7 +32,7 @@ const WAY_OUT: &str = "make room there, or name another directory in matriarch.r
 /// Records decisions.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    recollection: RecentDecisions,
+    recent_decisions: RecentDecisions,
     channel: Option<RecorderChannel>,
     last: Option<Decision>,
     quiet: u64,
@@ -65,24 +65,24 @@ impl Recorder {
         dir: PathBuf,
         size: u64,
         header: RecordingHeader,
-        recollection: RecentDecisions,
+        recent_decisions: RecentDecisions,
         retries: Retries,
     ) -> std::io::Result<Self> {
         if size == 0 {
-            return Ok(Self { recollection, ..Self::default() });
+            return Ok(Self { recent_decisions, ..Self::default() });
         }
         let (queue, decisions) = sync_channel(QUEUE);
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let files = RecorderFiles::new(dir, size, header);
-        let desk = RecorderThread { files, lost: Arc::clone(&lost), complained: false, retries };
-        let before = recollection.clone();
+        let recorder_thread = RecorderThread { files, lost: Arc::clone(&lost), complained: false, retries };
+        let before = recent_decisions.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
-            desk.run(&decisions, &before);
+            recorder_thread.run(&decisions, &before);
             drop(end);
         })?;
         let channel = Some(RecorderChannel { queue: Some(queue), ended: Mutex::new(ended), lost });
-        Ok(Self { recollection, channel, ..Self::default() })
+        Ok(Self { recent_decisions, channel, ..Self::default() })
     }
 
     /// Records a decision if it differs from the previous one.
@@ -98,7 +98,7 @@ impl Recorder {
             because: decision.because.to_string(),
             steps: decision.steps.iter().map(ToString::to_string).collect(),
         };
-        self.recollection.add(entry.clone());
+        self.recent_decisions.add(entry.clone());
         self.last = Some(decision.clone());
         let Some(channel) = &self.channel else { return };
         let recorded = RecordedDecision { observation, memory, decision: decision.clone() };
@@ -146,11 +146,12 @@ impl RecorderThread {
     fn run(
         mut self,
         decisions: &Receiver<(DecisionSummary, RecordedDecision)>,
-        recollection: &RecentDecisions,
+        recent_decisions: &RecentDecisions,
     ) {
         // Errors in the old files are reported by the next write.
         let earlier = recording::read(self.files.dir()).unwrap_or_default();
-        recollection.prepend(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
+        recent_decisions
+            .prepend(earlier.into_iter().flat_map(|file| file.decisions).map(|(_, entry, _)| entry));
         for (entry, recorded) in decisions {
             self.keep(entry, &recorded);
         }
@@ -563,18 +564,18 @@ mod tests {
         let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         assert_eq!(ring.append(line(1)).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         let (lost, retries) = (Arc::new(AtomicU64::new(2)), Retries::default());
-        let mut desk = RecorderThread { files: ring, lost, complained: false, retries };
+        let mut recorder_thread = RecorderThread { files: ring, lost, complained: false, retries };
         let seen = seen(ClusterView::default());
         let decision = coordinator::decide(&seen, Memory::default());
         let recorded = RecordedDecision { observation: seen, memory: Memory::default(), decision };
         let entry = DecisionSummary { at: "t".into(), quiet: 0, lost: 0, because: "b".into(), steps: vec![] };
-        desk.keep(entry.clone(), &recorded);
-        desk.keep(entry.clone(), &recorded);
-        assert!(desk.complained);
+        recorder_thread.keep(entry.clone(), &recorded);
+        recorder_thread.keep(entry.clone(), &recorded);
+        assert!(recorder_thread.complained);
         std::fs::remove_file(dir.path().join(NEW)).unwrap();
-        desk.keep(entry.clone(), &recorded);
-        assert!(!desk.complained);
-        desk.keep(entry, &recorded);
+        recorder_thread.keep(entry.clone(), &recorded);
+        assert!(!recorder_thread.complained);
+        recorder_thread.keep(entry, &recorded);
         let files = recording::read(dir.path()).unwrap();
         assert_eq!(files[0].decisions.iter().map(|recorded| recorded.1.lost).collect::<Vec<_>>(), [4, 0]);
     }

@@ -28,7 +28,7 @@ pub struct AdoptionSocket {
     listener: Arc<OnceLock<OwnedFd>>,
     nonce: [u8; NONCE],
     /// Sends nonces to the writing thread.
-    scribe: Sender<[u8; NONCE]>,
+    nonce_writer: Sender<[u8; NONCE]>,
 }
 
 impl AdoptionSocket {
@@ -39,7 +39,7 @@ impl AdoptionSocket {
     /// If there is no thread or no random number.
     pub fn open() -> io::Result<Self> {
         let (nonce, listener) = (random()?, Arc::new(OnceLock::new()));
-        let (scribe, nonces) = mpsc::channel();
+        let (nonce_writer, nonces) = mpsc::channel();
         let opened = Arc::clone(&listener);
         let write = move || {
             for nonce in nonces {
@@ -49,7 +49,7 @@ impl AdoptionSocket {
             }
         };
         std::thread::Builder::new().name("door".to_owned()).stack_size(STACK).spawn(write)?;
-        let adoption_socket = Self { listener, nonce, scribe };
+        let adoption_socket = Self { listener, nonce, nonce_writer };
         adoption_socket.publish();
         Ok(adoption_socket)
     }
@@ -61,7 +61,7 @@ impl AdoptionSocket {
 
     fn publish(&self) {
         // This cannot fail, because the thread runs as long as the process.
-        let _ = self.scribe.send(self.nonce);
+        let _ = self.nonce_writer.send(self.nonce);
     }
 
     /// Accepts a connection of the same user.

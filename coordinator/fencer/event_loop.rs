@@ -216,12 +216,14 @@ impl FencerState {
             let look = now.boot + (left * CERTAIN / 100).max(INTERVAL_NEAR_DEADLINE);
             deadline.boot.min(look).min(self.sample)
         });
-        let leaves = (!self.leftovers.is_empty()).then(|| now.boot + KILL_RETRY_DELAY);
-        let tended = self.watchdog.next_check(self.armed.as_ref().map(|(deadline, _)| *deadline), now);
-        let next = [next, leaves, tended, self.rest_port.closing_time(), self.remote.next_change(since)]
-            .into_iter()
-            .flatten()
-            .min();
+        let next_kill = (!self.leftovers.is_empty()).then(|| now.boot + KILL_RETRY_DELAY);
+        let watchdog_check =
+            self.watchdog.next_check(self.armed.as_ref().map(|(deadline, _)| *deadline), now);
+        let next =
+            [next, next_kill, watchdog_check, self.rest_port.closing_time(), self.remote.next_change(since)]
+                .into_iter()
+                .flatten()
+                .min();
         let value = next.map_or(zero, |next| {
             let nanos = i64::try_from(next.0.max(1)).unwrap_or(i64::MAX);
             Timespec { tv_sec: nanos / 1_000_000_000, tv_nsec: nanos % 1_000_000_000 }
@@ -308,7 +310,7 @@ impl FencerState {
             }
             FencerCommand::Cover => self.set_postmaster(descriptor),
             FencerCommand::RestPort => self.rest_port.keep(descriptor),
-            FencerCommand::Watch(wish) => self.watchdog.configure(wish),
+            FencerCommand::Watch(wanted) => self.watchdog.configure(wanted),
             FencerCommand::Firewall(filter) => self.firewall.set(filter),
             FencerCommand::Remote(terms) => {
                 let guarded = self.armed.as_ref().map(|(deadline, _)| deadline.epoch);

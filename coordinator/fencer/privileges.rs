@@ -23,8 +23,8 @@ pub fn ignore_signals() {
 pub fn request() -> Granted {
     let spared = std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
     warm_up();
-    let ample = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
-    let locked = if ample {
+    let has_enough = getrlimit(Resource::Memlock).current.is_none_or(|limit| limit >= AMPLE);
+    let locked = if has_enough {
         mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE)
     } else {
         mlockall(MlockAllFlags::CURRENT)

@@ -42,12 +42,12 @@ struct OpenWatchdog {
 
 impl Watchdog {
     /// Sets the wanted device and timeout. `None` closes the watchdog.
-    pub fn configure(&mut self, wish: Option<WatchdogSettings>) {
-        if self.settings != wish {
-            (self.settings, self.tried) = (wish, None);
+    pub fn configure(&mut self, request: Option<WatchdogSettings>) {
+        if self.settings != request {
+            (self.settings, self.tried) = (request, None);
         }
         let moved = |open: &OpenWatchdog| {
-            self.settings.as_ref().is_none_or(|wish| wish.device != open.settings.device)
+            self.settings.as_ref().is_none_or(|request| request.device != open.settings.device)
         };
         if self.open.as_ref().is_some_and(moved) {
             self.close();
@@ -67,8 +67,8 @@ impl Watchdog {
     /// Maintains the watchdog for this deadline: opens the device, sets its timeout, and pings it
     /// if it then fires before the deadline.
     pub fn maintain(&mut self, deadline: Deadline, now: Now) {
-        let Some(wish) = &self.settings else { return };
-        let wanted = Duration::from_secs(wish.timeout.into());
+        let Some(request) = &self.settings else { return };
+        let wanted = Duration::from_secs(request.timeout.into());
         match &mut self.open {
             None => {
                 let waits = self.tried.is_some_and(|tried| now.boot.since(tried) < REOPEN_DELAY);
@@ -77,7 +77,7 @@ impl Watchdog {
                     return;
                 }
                 self.tried = Some(now.boot);
-                self.state = match open(wish.clone(), now) {
+                self.state = match open(request.clone(), now) {
                     Ok(open) => {
                         let seconds = open.timeout.as_secs();
                         self.open = Some(open);
@@ -87,9 +87,9 @@ impl Watchdog {
                 };
             }
             Some(open)
-                if open.settings.timeout != wish.timeout && would_fire_in_time(wanted, deadline, now) =>
+                if open.settings.timeout != request.timeout && would_fire_in_time(wanted, deadline, now) =>
             {
-                match open.set(wish.clone(), now) {
+                match open.set(request.clone(), now) {
                     Ok(()) => self.state = WatchdogState::Active(open.timeout.as_secs()),
                     Err(watch) => {
                         // With the old timeout it would get no more pings, and the instance would
@@ -125,10 +125,10 @@ impl Watchdog {
 
     /// The latest time for the next check.
     pub fn next_check(&self, deadline: Option<Deadline>, now: Now) -> Option<Moment> {
-        let (deadline, wish) = (deadline?, self.settings.as_ref()?);
+        let (deadline, request) = (deadline?, self.settings.as_ref()?);
         let Some(open) = &self.open else {
             let again = self.tried? + REOPEN_DELAY;
-            return would_fire_in_time(Duration::from_secs(wish.timeout.into()), deadline, now)
+            return would_fire_in_time(Duration::from_secs(request.timeout.into()), deadline, now)
                 .then_some(again.max(now.boot));
         };
         let kill = open.kill_time();
@@ -161,33 +161,33 @@ impl OpenWatchdog {
         Ok(())
     }
 
-    fn set(&mut self, wish: WatchdogSettings, now: Now) -> Result<(), WatchdogState> {
-        let timeout = if wish.testing {
+    fn set(&mut self, request: WatchdogSettings, now: Now) -> Result<(), WatchdogState> {
+        let timeout = if request.testing {
             self.device
-                .write_all(format!("Ctimeout={}\n", wish.timeout).as_bytes())
-                .map(|()| wish.timeout.into())
+                .write_all(format!("Ctimeout={}\n", request.timeout).as_bytes())
+                .map(|()| request.timeout.into())
         } else {
-            watchdog_ioctl::set_timeout(self.device.as_fd(), wish.timeout)
+            watchdog_ioctl::set_timeout(self.device.as_fd(), request.timeout)
         };
-        self.settings = wish;
+        self.settings = request;
         let seconds = timeout.map_err(|error| failed(&error))?;
         (self.timeout, self.pinged) = (Duration::from_secs(seconds), now.boot);
         if seconds > self.settings.limit.into() { Err(WatchdogState::TooLong(seconds)) } else { Ok(()) }
     }
 }
 
-fn open(wish: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState> {
+fn open(request: WatchdogSettings, now: Now) -> Result<OpenWatchdog, WatchdogState> {
     // Do not block if the device is a named pipe without a reader.
-    let device = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&wish.device);
+    let device = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&request.device);
     let device = device.map_err(|error| failed(&error))?;
     let mut open = OpenWatchdog {
         device,
-        settings: wish.clone(),
+        settings: request.clone(),
         timeout: Duration::ZERO,
         pinged: now.boot,
         served: Moment::default(),
     };
-    match open.set(wish, now) {
+    match open.set(request, now) {
         Ok(()) => Ok(open),
         Err(watch) => {
             let _ = open.device.write_all(b"V");

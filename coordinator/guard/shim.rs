@@ -37,8 +37,8 @@ pub fn run(place: &InstallRoot, tool: &OsStr, given: &[OsString]) -> ExitCode {
     }
     let kept: Vec<ProtectedPath> = nodes.iter().flat_map(node::GuardedNode::protected_paths).collect();
     let strict = std::env::var_os("POSIXLY_CORRECT").is_some();
-    let wish = read(given, tool == "mv", strict);
-    let refusal = if tool == "mv" { moved(&wish, &kept) } else { removed(&wish.operands, &kept) };
+    let parsed = read(given, tool == "mv", strict);
+    let refusal = if tool == "mv" { moved(&parsed, &kept) } else { removed(&parsed.operands, &kept) };
     if let Some((operand, kept)) = refusal {
         eprintln!(
             "{}: refused: {} is, holds or lies in {} {}; nothing was changed. Use `{}` instead",
@@ -70,9 +70,9 @@ fn removed<'a>(operands: &[OsString], kept: &'a [ProtectedPath]) -> Option<(Path
     None
 }
 
-fn moved<'a>(wish: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
-    let (sources, target) = match (&wish.into, wish.operands.split_last()) {
-        (Some(into), _) => (wish.operands.as_slice(), into),
+fn moved<'a>(parsed: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a ProtectedPath)> {
+    let (sources, target) = match (&parsed.into, parsed.operands.split_last()) {
+        (Some(into), _) => (parsed.operands.as_slice(), into),
         (None, Some((last, rest))) => (rest, last),
         (None, None) => return None,
     };
@@ -86,7 +86,7 @@ fn moved<'a>(wish: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a
         return Some((target.to_owned(), kept));
     }
     // In a target directory, a moved file keeps its name. That may be the name of a protected path.
-    let landing: Vec<OsString> = if target.is_dir() && !wish.plain {
+    let landing: Vec<OsString> = if target.is_dir() && !parsed.plain {
         sources
             .iter()
             .filter_map(|from| Path::new(from).file_name())
@@ -100,18 +100,18 @@ fn moved<'a>(wish: &ShimArgs, kept: &'a [ProtectedPath]) -> Option<(PathBuf, &'a
 
 /// Separates options and operands like the GNU tools.
 fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
-    let mut wish = ShimArgs::default();
+    let mut parsed = ShimArgs::default();
     let mut words = given.iter();
     while let Some(word) = words.next() {
         let bytes = word.as_bytes();
         if bytes == b"--" {
-            wish.operands.extend(words.cloned());
+            parsed.operands.extend(words.cloned());
             break;
         }
         if !bytes.starts_with(b"-") || bytes == b"-" {
-            wish.operands.push(word.clone());
+            parsed.operands.push(word.clone());
             if strict {
-                wish.operands.extend(words.cloned());
+                parsed.operands.extend(words.cloned());
                 break;
             }
         } else if moves && let Some(long) = bytes.strip_prefix(b"--") {
@@ -121,27 +121,27 @@ fn read(given: &[OsString], moves: bool, strict: bool) -> ShimArgs {
                 halves.next().map(|text| OsString::from_vec(text.to_vec())).or_else(|| words.next().cloned())
             };
             if b"target-directory".starts_with(name) {
-                wish.into = value();
+                parsed.into = value();
             } else if b"suffix".starts_with(name) && name.len() > 1 {
                 value();
             }
-            wish.plain |= b"no-target-directory".starts_with(name) && name.len() > 3;
+            parsed.plain |= b"no-target-directory".starts_with(name) && name.len() > 3;
         } else if moves {
             for (at, letter) in bytes.iter().enumerate().skip(1) {
-                wish.plain |= *letter == b'T';
+                parsed.plain |= *letter == b'T';
                 if matches!(letter, b't' | b'S') {
                     let rest = bytes.get(at + 1..).filter(|rest| !rest.is_empty());
                     let value =
                         rest.map(|rest| OsString::from_vec(rest.to_vec())).or_else(|| words.next().cloned());
                     if *letter == b't' {
-                        wish.into = value;
+                        parsed.into = value;
                     }
                     break;
                 }
             }
         }
     }
-    wish
+    parsed
 }
 
 /// The path of the real tool.

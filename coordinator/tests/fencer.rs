@@ -279,7 +279,7 @@ fn without_a_daemon_the_last_deadline_stands() {
     let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     fencer.arm(&dummy, within(7, Duration::from_secs(6)));
     drop(std::mem::replace(&mut fencer.socket, null()));
-    let stranger = knock(&fencer.folder);
+    let stranger = probe(&fencer.folder);
     send(&stranger, &FencerCommand::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
     assert_eq!(hear(&stranger), None, "a wrong nonce ends the conversation");
     assert_eq!(dummy.alive().len(), 4);
@@ -288,7 +288,7 @@ fn without_a_daemon_the_last_deadline_stands() {
     assert!(!fencer.fired().unwrap().daemon);
 }
 
-fn knock(folder: &Path) -> OwnedFd {
+fn probe(folder: &Path) -> OwnedFd {
     let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
     let open = fs::File::open(folder).unwrap();
     let path = format!("/proc/self/fd/{}/socket", open.as_raw_fd());
@@ -307,13 +307,13 @@ fn one_successor_takes_over() {
     fencer.arm(&dummy, old);
     wait("the door", || fencer.folder.join("socket").exists());
     let nonce: [u8; 16] = fs::read(fencer.folder.join("nonce")).unwrap().try_into().unwrap();
-    let early = knock(&fencer.folder);
+    let early = probe(&fencer.folder);
     send(&early, &FencerCommand::Claim([0; 16]).encode(), SendFlags::NOSIGNAL).unwrap();
     fencer.extend(old);
     fencer.hear().unwrap();
     assert!(recv(&early, &mut [0; 64], RecvFlags::DONTWAIT).is_err(), "the daemon is still there");
     drop(early);
-    fencer.socket = knock(&fencer.folder);
+    fencer.socket = probe(&fencer.folder);
     fencer.say(&FencerCommand::Claim(nonce));
     let report = fencer.hear().unwrap();
     assert!(report.armed && report.number == 0, "{report:?}");
@@ -370,7 +370,7 @@ impl WatchdogPipe {
         Self { path, end, said: String::new() }
     }
 
-    fn wish(&self, timeout: u16) -> FencerCommand {
+    fn request(&self, timeout: u16) -> FencerCommand {
         FencerCommand::Watch(Some(WatchdogSettings {
             device: self.path.clone(),
             testing: true,
@@ -396,7 +396,7 @@ fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
     let dir = tempfile::tempdir().unwrap();
     let mut pipe = WatchdogPipe::make(dir.path());
     let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
-    fencer.say(&pipe.wish(30));
+    fencer.say(&pipe.request(30));
     fencer.arm(&dummy, within(7, Duration::from_secs(20)));
     assert_eq!(pipe.read(), "", "it would fire after the deadline");
 
@@ -409,7 +409,7 @@ fn the_watchdog_is_pinged_only_as_far_as_it_fires_before_the_deadline() {
     fencer.extend(within(7, Duration::from_secs(901)));
     wait("a ping for the new deadline", || pipe.read() == "Ctimeout=30\n11");
     // The new timeout is used at once.
-    fencer.say(&pipe.wish(40));
+    fencer.say(&pipe.request(40));
     fencer.hear_until(|report| report.watch == WatchdogState::Active(40));
     assert!(pipe.read().contains("Ctimeout=40\n"));
 
@@ -435,7 +435,7 @@ fn the_instance_ends_before_the_watchdog_fires() {
     let dir = tempfile::tempdir().unwrap();
     let mut pipe = WatchdogPipe::make(dir.path());
     let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
-    fencer.say(&pipe.wish(1));
+    fencer.say(&pipe.request(1));
     let deadline = within(7, Duration::from_secs(3));
     fencer.arm(&dummy, deadline);
     // Without a new deadline, the fencer continues to ping as long as it is allowed to.
@@ -459,7 +459,7 @@ fn the_watchdog_does_not_wait_for_the_disk() {
     let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
     // Opening this pipe for writing blocks, because it has no reader.
     assert!(Command::new("mkfifo").arg(fencer.folder.join("fired")).status().unwrap().success());
-    fencer.say(&pipe.wish(1));
+    fencer.say(&pipe.request(1));
     fencer.arm(&dummy, within(7, Duration::from_secs(3)));
     fencer.hear_until(|report| report.kills == 1);
     wait("the end of the watch", || pipe.read().ends_with('V'));
@@ -480,7 +480,7 @@ fn the_watchdog_stays_while_something_may_serve_clients() {
         .spawn();
     let mut backend = backend.unwrap();
     BufReader::new(backend.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
-    fencer.say(&pipe.wish(30));
+    fencer.say(&pipe.request(30));
     fencer.arm(&dummy, within(7, Duration::from_secs(900)));
     let root =
         pidfd_open(Pid::from_raw(dummy.root.id().cast_signed()).unwrap(), PidfdFlags::empty()).unwrap();
@@ -508,7 +508,7 @@ fn a_watchdog_that_refuses_a_shorter_timeout_kills_no_server() {
     let dir = tempfile::tempdir().unwrap();
     let mut pipe = WatchdogPipe::make(dir.path());
     let (dummy, mut fencer) = (FakeServer::start(dir.path()), FencerProcess::start(dir.path()));
-    fencer.say(&pipe.wish(3));
+    fencer.say(&pipe.request(3));
     fencer.arm(&dummy, within(7, Duration::from_secs(900)));
     fencer.hear_until(|report| report.watch == WatchdogState::Active(3));
     // The accepted timeout is longer than the limit.

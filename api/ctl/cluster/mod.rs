@@ -372,13 +372,13 @@ impl ClusterAccess {
         candidate: Option<&str>,
         scheduled_at: Option<&str>,
     ) -> anyhow::Result<()> {
-        let wish = Failover {
+        let request = Failover {
             leader: leader.map(str::to_owned),
             candidate: candidate.map(str::to_owned),
             scheduled_at: scheduled_at.map(str::to_owned),
             reason: None,
         };
-        self.store.write_failover(&wish, None).await?;
+        self.store.write_failover(&request, None).await?;
         Ok(())
     }
 

@@ -95,8 +95,8 @@ pub async fn switchover(access: &ClusterAccess, wanted: &SwitchoverArgs) -> anyh
     if at.is_some() && seen.modes.pause {
         bail!("Can't schedule switchover in the paused state: run matriarchctl resume first");
     }
-    let wish = HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, at };
-    execute(access, &seen, &wish, force).await
+    let handover_plan = HandoverPlan { kind: HandoverKind::Switchover, leader: Some(given), candidate, at };
+    execute(access, &seen, &handover_plan, force).await
 }
 
 /// Makes `candidate` the leader now, without questions. Returns the answer of the leader.
@@ -111,8 +111,8 @@ pub async fn without_questions(
     let seen = access.read_state().await?;
     let url = select::api_url(select::one(&seen.member_list, access.cluster(), None, Some(leader))?)?;
     let (leader, candidate) = (Some(leader.to_owned()), Some(candidate.to_owned()));
-    let wish = HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, at: None };
-    accepted_text(wish.kind, &request(access, &seen, &wish, url).await?)
+    let handover_plan = HandoverPlan { kind: HandoverKind::Switchover, leader, candidate, at: None };
+    accepted_text(handover_plan.kind, &request(access, &seen, &handover_plan, url).await?)
 }
 
 /// `failover`.
@@ -146,9 +146,9 @@ pub async fn failover(
             bail!("Aborting failover: nothing was done");
         }
     }
-    let wish =
+    let handover_plan =
         HandoverPlan { kind: HandoverKind::Failover, leader: None, candidate: Some(candidate), at: None };
-    execute(access, &seen, &wish, force).await
+    execute(access, &seen, &handover_plan, force).await
 }
 
 /// Describes how much data a failover to this member could lose, according to the published
@@ -251,15 +251,15 @@ fn has_nofailover(member: &ListedMember) -> bool {
 async fn execute(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
-    wish: &HandoverPlan,
+    handover_plan: &HandoverPlan,
     force: bool,
 ) -> anyhow::Result<()> {
     let leader = seen.member_list.leader();
     if !force {
         let demoting =
             leader.map(|leader| format!(", demoting current leader {}", leader.name)).unwrap_or_default();
-        let (kind, cluster) = (wish.kind.text(), access.cluster());
-        let question = match &wish.at {
+        let (kind, cluster) = (handover_plan.kind.text(), access.cluster());
+        let question = match &handover_plan.at {
             Some(at) => {
                 format!("Are you sure you want to schedule {kind} of cluster {cluster} at {at}{demoting}?")
             }
@@ -269,19 +269,19 @@ async fn execute(
             bail!("Aborting {kind}: nothing was done");
         }
     }
-    let target = leader.or_else(|| seen.member_list.member(wish.candidate.as_deref()?));
+    let target = leader.or_else(|| seen.member_list.member(handover_plan.candidate.as_deref()?));
     let answered = match target.map(select::api_url) {
-        Some(Ok(url)) => request(access, seen, wish, url).await,
+        Some(Ok(url)) => request(access, seen, handover_plan, url).await,
         Some(Err(error)) => Err(error),
-        None => bail!("No member can be asked to {}", wish.kind.text()),
+        None => bail!("No member can be asked to {}", handover_plan.kind.text()),
     };
     match answered {
-        Ok(answer) => say(format!("{} {}", time::stamp(true), accepted_text(wish.kind, &answer)?))?,
+        Ok(answer) => say(format!("{} {}", time::stamp(true), accepted_text(handover_plan.kind, &answer)?))?,
         Err(error) => {
             note(format!("{error:#}"));
-            let (stamp, kind) = (time::stamp(true), wish.kind.text());
+            let (stamp, kind) = (time::stamp(true), handover_plan.kind.text());
             say(format!("{stamp} Could not {kind} using Patroni api, falling back to DCS"))?;
-            through_store(access, seen, wish).await?;
+            through_store(access, seen, handover_plan).await?;
         }
     }
     table(access, &access.read_state().await?)
@@ -290,16 +290,16 @@ async fn execute(
 async fn request(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
-    wish: &HandoverPlan,
+    handover_plan: &HandoverPlan,
     url: &str,
 ) -> anyhow::Result<MemberResponse> {
-    let body = wish.body();
+    let body = handover_plan.body();
     let time_limit = result_timeout(seen) + Duration::from_secs(10);
     let ask =
         |endpoint: &'static str| access.rest().ask(url, Method::POST, endpoint, Some(&body), time_limit);
-    let answer = progress::with_progress(access, ask(wish.kind.text())).await?;
+    let answer = progress::with_progress(access, ask(handover_plan.kind.text())).await?;
     let old = answer.code == 501 && answer.body.contains("Server does not support this operation");
-    if old && wish.kind == HandoverKind::Switchover {
+    if old && handover_plan.kind == HandoverKind::Switchover {
         return Ok(progress::with_progress(access, ask("failover")).await?);
     }
     if answer.code == 503 && answer.body.trim().ends_with(" failed") {
@@ -346,12 +346,12 @@ fn accepted_text(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<
 async fn through_store(
     access: &ClusterAccess,
     seen: &ClusterSnapshot,
-    wish: &HandoverPlan,
+    handover_plan: &HandoverPlan,
 ) -> anyhow::Result<()> {
-    let leader = wish.leader.as_deref();
-    access.request_failover(leader, wish.candidate.as_deref(), wish.at.as_deref()).await?;
-    let title = wish.kind.titled();
-    if wish.at.is_some() {
+    let leader = handover_plan.leader.as_deref();
+    access.request_failover(leader, handover_plan.candidate.as_deref(), handover_plan.at.as_deref()).await?;
+    let title = handover_plan.kind.titled();
+    if handover_plan.at.is_some() {
         return say(format!("{} {title} scheduled", time::stamp(true)));
     }
     let before = seen.member_list.leader().map(|leader| leader.name.clone());
@@ -367,7 +367,7 @@ async fn through_store(
     };
     match view.leader.as_ref().map(|leader| leader.name.to_string()) {
         Some(now) if Some(&now) != before.as_ref() => {
-            let done = if wish.kind == HandoverKind::Switchover { "switched" } else { "failed" };
+            let done = if handover_plan.kind == HandoverKind::Switchover { "switched" } else { "failed" };
             say(format!("{} Successfully {done} over to \"{now}\"", time::stamp(true)))
         }
         _ => bail!(

@@ -96,8 +96,8 @@ fn switchover_goes_to_the_leader() {
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.starts_with("Current cluster topology\n+ Cluster: batman"), "{done:?}");
     assert!(done.out.contains(" Successfully switched over to \"node2\"\n+ Cluster: batman"), "{done:?}");
-    let [RestCommand::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
-    assert_eq!((wish.leader.as_deref(), wish.candidate.as_deref()), (Some("node1"), Some("node2")));
+    let [RestCommand::Handover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
+    assert_eq!((wanted.leader.as_deref(), wanted.candidate.as_deref()), (Some("node1"), Some("node2")));
     assert_eq!(cluster.stage.get("failover"), None);
 }
 
@@ -125,8 +125,8 @@ fn failover_works_without_a_leader() {
         CommandReply::text(200, "Successfully failed over to \"node2\"")
     });
     assert_eq!(done.code, 0, "{done:?}");
-    let [RestCommand::Handover(wish)] = heard.as_slice() else { panic!("{heard:?}") };
-    assert_eq!((wish.leader.as_deref(), wish.candidate.as_deref()), (None, Some("node2")));
+    let [RestCommand::Handover(wanted)] = heard.as_slice() else { panic!("{heard:?}") };
+    assert_eq!((wanted.leader.as_deref(), wanted.candidate.as_deref()), (None, Some("node2")));
 }
 
 /// P176: with `--wait`, every member must have noticed the pause; P181 filters; P183; P185.
@@ -435,8 +435,8 @@ fn why_shows_what_happened() {
         because: because.to_owned(),
         steps: vec!["acquire lease".to_owned(), "begin promote".to_owned()],
     };
-    cluster.served.recollection.add(entry(1, "a"));
-    cluster.served.recollection.add(entry(2, "b"));
+    cluster.served.recent_decisions.add(entry(1, "a"));
+    cluster.served.recent_decisions.add(entry(2, "b"));
     let done = cluster.stage.run(&["why", "--last", "2", "-f", "json"]);
     let rows: Value = serde_json::from_str(&done.out).unwrap();
     // The same test node answers for both members.

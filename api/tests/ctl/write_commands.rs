@@ -214,13 +214,13 @@ fn switchover_falls_back_to_the_store() {
     let command = stage.command(&["switchover", "--candidate", "node2", "--force"]);
     let running = std::thread::spawn(move || finish(command, ""));
     let end = Moment::now() + Duration::from_secs(20);
-    let wish = loop {
-        if let Some(wish) = stage.get("failover") {
-            break wish;
+    let request = loop {
+        if let Some(request) = stage.get("failover") {
+            break request;
         }
         assert!(Moment::now() < end, "no wish in the store");
     };
-    assert_eq!(wish, r#"{"leader":"node1","member":"node2"}"#);
+    assert_eq!(request, r#"{"leader":"node1","member":"node2"}"#);
     // The members complete the switchover.
     stage.put("leader", "node2");
     stage.put("failover", "{}");

@@ -129,7 +129,7 @@ async fn patroni_is_answered_after_a_new_status_query() {
         seen,
         node,
         refresh: Some(refresh.clone()),
-        recollection: Default::default(),
+        recent_decisions: Default::default(),
     };
     let server = RestServer::bind(&settings(), inputs).unwrap();
     let url = format!("http://{}/patroni", server.address().unwrap());
@@ -161,7 +161,7 @@ async fn an_old_primary_status_is_checked_again() {
             seen,
             node,
             refresh: Some(refresh.clone()),
-            recollection: Default::default(),
+            recent_decisions: Default::default(),
         };
         let server = RestServer::bind(&settings(), inputs).unwrap();
         let url = format!("http://{}{path}", server.address().unwrap());
@@ -201,7 +201,7 @@ async fn a_busy_node_answers_with_what_it_has() {
         seen,
         node,
         refresh: Some(Arc::new(Notify::new())),
-        recollection: Default::default(),
+        recent_decisions: Default::default(),
     };
     let server = RestServer::bind(&settings(), inputs).unwrap();
     let url = format!("http://{}/patroni", server.address().unwrap());

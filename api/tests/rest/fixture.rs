@@ -160,7 +160,7 @@ pub struct RestFixture {
     pub seen: watch::Sender<WatchedView>,
     pub asked: mpsc::Receiver<PendingCommand>,
     pub reload: ServerReload,
-    pub recollection: RecentDecisions,
+    pub recent_decisions: RecentDecisions,
     stop: watch::Sender<bool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
@@ -172,10 +172,10 @@ impl RestFixture {
         let (status, status_out) = watch::channel(Arc::new(status));
         let (seen, seen_out) = watch::channel(WatchedView { view, ..WatchedView::default() });
         let (node, asked) = mpsc::channel(8);
-        let recollection = RecentDecisions::default();
-        let told = recollection.clone();
+        let recent_decisions = RecentDecisions::default();
+        let told = recent_decisions.clone();
         let inputs =
-            ServerInputs { status: status_out, seen: seen_out, node, refresh: None, recollection: told };
+            ServerInputs { status: status_out, seen: seen_out, node, refresh: None, recent_decisions: told };
         let server = RestServer::bind(&settings, inputs).unwrap();
         let (stop, stopped) = watch::channel(false);
         Self {
@@ -184,7 +184,7 @@ impl RestFixture {
             seen,
             asked,
             reload: server.reloader(),
-            recollection,
+            recent_decisions,
             stop,
             thread: Some(server.start(stopped).unwrap()),
         }

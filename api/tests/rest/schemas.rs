@@ -139,13 +139,13 @@ fn the_schemas_are_those_of_the_documents() {
         judge.accept("Why", &documents::why(&status, Some(&[entry])));
     }
     let mut cluster = view();
-    let wish = Failover {
+    let request = Failover {
         leader: Some("node1".to_owned()),
         candidate: Some("node2".to_owned()),
         scheduled_at: Some("x".to_owned()),
         reason: None,
     };
-    cluster.failover = Some(Versioned { value: wish, revision: Revision(1) });
+    cluster.failover = Some(Versioned { value: request, revision: Revision(1) });
     cluster.config = Some(Versioned { value: json!({"pause": true}), revision: Revision(1) });
     let restart = full(primary(NOW)).restart.scheduled;
     cluster.members.values_mut().for_each(|member| member.restart.scheduled.clone_from(&restart));

@@ -87,7 +87,7 @@ fn why_tells_the_decisions_that_were_asked_for() {
     for (second, because) in [(1, "a"), (2, "b"), (3, "c")] {
         let at = format!("2026-11-20T02:00:0{second}+00:00");
         let steps = vec!["begin promote".to_owned()];
-        served.recollection.add(DecisionSummary {
+        served.recent_decisions.add(DecisionSummary {
             at,
             quiet: 4,
             lost: 0,
@@ -255,7 +255,7 @@ fn a_taken_port_is_named() {
     let (_seen, seen) = tokio::sync::watch::channel(dcs::WatchedView::default());
     let (node, _asked) = tokio::sync::mpsc::channel(1);
     let inputs =
-        api::server::ServerInputs { status, seen, node, refresh: None, recollection: Default::default() };
+        api::server::ServerInputs { status, seen, node, refresh: None, recent_decisions: Default::default() };
     let error =
         api::server::RestServer::bind(&ServerSettings { listen: listen.clone(), ..settings() }, inputs)
             .err()

@@ -21,8 +21,9 @@ pub fn judge(history: &RunHistory) -> CheckVerdict {
         );
     }
     let changes = &history.journal.changes;
-    let rightful = |change: &&CompareAndSet| !history.is_by_hand(change.node, change.when.from);
-    let acked = || changes.iter().filter(|change| change.outcome == AttemptOutcome::Ok).filter(rightful);
+    let is_from_leader = |change: &&CompareAndSet| !history.is_by_hand(change.node, change.when.from);
+    let acked =
+        || changes.iter().filter(|change| change.outcome == AttemptOutcome::Ok).filter(is_from_leader);
     let mut complaints = Vec::new();
     let mut from: BTreeMap<(u8, i64), &CompareAndSet> = BTreeMap::new();
     for change in acked() {

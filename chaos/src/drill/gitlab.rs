@@ -38,22 +38,22 @@ const OPERATOR: &str = "operator";
 /// # Errors
 /// If data was lost or changed, or if the drill could not finish.
 pub async fn run(asked: &DrillArgs) -> anyhow::Result<()> {
-    let mut story = Transcript::default();
+    let mut transcript = Transcript::default();
     let played = tokio::select! {
-        played = play(&mut story, asked.plant) => played,
+        played = play(&mut transcript, asked.plant) => played,
         _ = tokio::signal::ctrl_c() => bail!("interrupted; everything is being stopped"),
     };
     match &played {
-        Ok(()) => story.note("verdict", "nothing was touched, and nothing is missing"),
-        Err(reason) => story.note("verdict", &format!("FAILED: {reason:#}")),
+        Ok(()) => transcript.note("verdict", "nothing was touched, and nothing is missing"),
+        Err(reason) => transcript.note("verdict", &format!("FAILED: {reason:#}")),
     }
     if let Some(file) = &asked.to {
-        std::fs::write(file, story.text()).with_context(|| format!("write {}", file.display()))?;
+        std::fs::write(file, transcript.text()).with_context(|| format!("write {}", file.display()))?;
     }
     played
 }
 
-async fn play(story: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Result<()> {
+async fn play(transcript: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Result<()> {
     // As at GitLab there are no replication slots. A replica that was away too long then misses
     // WAL.
     let dcs = json!({"postgresql": {"use_slots": false, "parameters": {"wal_keep_size": "16MB"}}});
@@ -67,27 +67,28 @@ async fn play(story: &mut Transcript, plant: Option<DrillFault>) -> anyhow::Resu
         "{} is the primary, {} and {} follow it, a client writes",
         primary.name, well.name, broken.name
     );
-    story.note(CLUSTER, &names);
+    transcript.note(CLUSTER, &names);
 
     break_replication(&cluster, primary, well, broken).await?;
-    story.note(CLUSTER, &format!("replication to {} is broken: the WAL that it needs is gone", broken.name));
+    transcript
+        .note(CLUSTER, &format!("replication to {} is broken: the WAL that it needs is gone", broken.name));
 
     let kept = StableFiles::of(&primary.data()).context("look at the primary's data directory")?;
-    wrong_host(story, &cluster, primary, &kept, plant).await?;
-    repair(story, &cluster, primary, broken).await?;
+    wrong_host(transcript, &cluster, primary, &kept, plant).await?;
+    repair(transcript, &cluster, primary, broken).await?;
 
     let rows = workload.stop().await;
     if plant == Some(DrillFault::LostRow) {
         primary.sql("delete from writes where id = (select min(id) from writes)").await?;
     }
     untouched(&kept, primary)?;
-    story.note(
+    transcript.note(
         CLUSTER,
         &format!("{} files of {} are the same as before", kept.count(), primary.data().display()),
     );
     for node in &cluster.nodes {
         let count = nothing_lost(primary, node, &rows).await?;
-        story.note(CLUSTER, &format!("{} has all of the {count} acknowledged rows", node.name));
+        transcript.note(CLUSTER, &format!("{} has all of the {count} acknowledged rows", node.name));
     }
     Ok(())
 }
@@ -144,14 +145,14 @@ fn postgres_log(node: &ClusterNode) -> String {
 /// Runs the same `rm` twice on the wrong host: first in a login shell with the guard, then in
 /// `matriarch shell`.
 async fn wrong_host(
-    story: &mut Transcript,
+    transcript: &mut Transcript,
     cluster: &Cluster,
     primary: &ClusterNode,
     kept: &StableFiles,
     plant: Option<DrillFault>,
 ) -> anyhow::Result<()> {
     let operator = Operator::on(cluster, primary).await?;
-    story.note(
+    transcript.note(
         OPERATOR,
         "wants to empty the broken replica's directory and start anew; it is late, and this is another host",
     );
@@ -162,16 +163,16 @@ async fn wrong_host(
     });
     let prompt = prompt.await?;
     let ended = operator.types(&line, plant != Some(DrillFault::NoGuard)).await?;
-    story.typed(OPERATOR, &prompt, &line, &ended);
+    transcript.typed(OPERATOR, &prompt, &line, &ended);
     untouched(kept, primary).context("rm was not refused")?;
     advised(&ended)?;
 
-    story.note(OPERATOR, "does not believe it, and tries where the kernel refuses");
+    transcript.note(OPERATOR, "does not believe it, and tries where the kernel refuses");
     let ended = match plant {
         Some(DrillFault::NoShell) => operator.types(&format!("/bin/{line}"), true).await?,
         _ => operator.types_in_shell(&format!("/bin/{line}")).await?,
     };
-    story.typed(OPERATOR, &format!("matriarch shell {prompt}"), &format!("/bin/{line}"), &ended);
+    transcript.typed(OPERATOR, &format!("matriarch shell {prompt}"), &format!("/bin/{line}"), &ended);
     untouched(kept, primary).context("/bin/rm was not refused")?;
     advised(&ended)
 }
@@ -191,7 +192,7 @@ fn untouched(kept: &StableFiles, primary: &ClusterNode) -> anyhow::Result<()> {
 /// Reinitializes the broken replica while writes go on. Its old data directory must be complete in
 /// the quarantine.
 async fn repair(
-    story: &mut Transcript,
+    transcript: &mut Transcript,
     cluster: &Cluster,
     primary: &ClusterNode,
     broken: &ClusterNode,
@@ -200,13 +201,13 @@ async fn repair(
     let scope = &cluster.spec.scope;
     let has: Lsn = position(broken, "pg_last_wal_receive_lsn()").await?;
     let lacks = position(primary, "pg_current_wal_lsn()").await?.ahead_of(has);
-    story.note(
+    transcript.note(
         OPERATOR,
         &format!("does what both have said; {} lacks {lacks} bytes, and more each second", broken.name),
     );
     let command = ["reinit", scope, &broken.name, "--force"];
     let ended = cluster.matriarchctl(&command).await?;
-    story.typed(OPERATOR, "# ", &format!("matriarchctl {}", command.join(" ")), &ended);
+    transcript.typed(OPERATOR, "# ", &format!("matriarchctl {}", command.join(" ")), &ended);
     ensure!(ended.code == Some(0), "matriarchctl reinit was refused: {}", ended.err.trim());
     let exchanged = until(TIMEOUT, "a new copy in the place of the old directory", async || {
         Ok((identity(&broken.data()).ok() != old.directory()).then_some(()))
@@ -220,7 +221,7 @@ async fn repair(
     let aside = aside.context("the replica's old data directory is not in its quarantine")?;
     old.is_whole(&aside).context("the replica's old data directory was touched")?;
     let words = format!("{} streams again; its old directory is whole in {}", broken.name, shown(&aside));
-    story.note(CLUSTER, &words);
+    transcript.note(CLUSTER, &words);
     Ok(())
 }
 

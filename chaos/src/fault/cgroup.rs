@@ -1,9 +1,10 @@
 //! Puts the processes of a node into a control group (cgroup) that limits their CPU or memory.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
+use dcs::Moment;
 
 use crate::cluster::process;
 use crate::fault::FaultedCluster;
@@ -90,15 +91,15 @@ impl LimitedCgroup {
         }
         let above = self.0.parent().context("a control group has a parent")?.join("cgroup.procs");
         // A process that is ending cannot be moved, and stays in the group until it has ended.
-        let deadline = Instant::now() + RELEASE_TIMEOUT;
-        while Instant::now() < deadline {
+        let deadline = Moment::now() + RELEASE_TIMEOUT;
+        while Moment::now() < deadline {
             let inside = std::fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default();
             inside.lines().for_each(|pid| drop(std::fs::write(&above, pid)));
             remove(&self.0);
             if !self.0.exists() {
                 return Ok(());
             }
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::yield_now();
         }
         anyhow::bail!("{} still has processes", self.0.display())
     }

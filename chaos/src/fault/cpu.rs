@@ -62,7 +62,7 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::
         ("cpu.cfs_quota_us", quota.to_string()),
         ("cpu.max", format!("{quota} {period}")),
     ];
-    let hungry = match LimitedCgroup::of(faulted, index, &["cpu", "cpu,cpuacct"], &limits)? {
+    let limit = match LimitedCgroup::of(faulted, index, &["cpu", "cpu,cpuacct"], &limits)? {
         Some(group) => CpuLimit::Group(group),
         None => {
             let runs = PERIOD * u32::from(percent) / 100;
@@ -71,7 +71,7 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::
         }
     };
     tokio::time::sleep(PERIOD * 10).await;
-    let (held_back, how) = match &hungry {
+    let (held_back, how) = match &limit {
         CpuLimit::Group(group) => (group.count("cpu.stat", "nr_throttled "), "a control group"),
         CpuLimit::Turns(starved) => (u64::from(starved.stops()), "being stopped in turn"),
     };
@@ -84,7 +84,7 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, percent: u8) -> anyhow::
         "{} gets {percent} % of a processor, by {how} (held back {held_back} times in the first second)",
         node.name
     );
-    Ok(InjectedFault::hit(index, words, FaultRepair::Feed(hungry)))
+    Ok(InjectedFault::hit(index, words, FaultRepair::RemoveCpuLimit(limit)))
 }
 
 impl CpuLimit {

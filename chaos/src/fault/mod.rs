@@ -163,7 +163,7 @@ pub enum FaultRepair {
     /// Repair the volume of this node.
     Disk(u8, disk::DiskFault),
     /// Remove the CPU limit.
-    Feed(cpu::CpuLimit),
+    RemoveCpuLimit(cpu::CpuLimit),
     /// End the threads that keep the CPUs busy.
     EndThreads(cpu::BusyThreads),
     /// End these clients.
@@ -237,7 +237,7 @@ pub async fn undo(faulted: &FaultedCluster, undo: FaultRepair) -> anyhow::Result
         }
         FaultRepair::Store(recovery) => store::recover(faulted, recovery).await,
         FaultRepair::Disk(node, trouble) => disk::recover(faulted, node, trouble).await,
-        FaultRepair::Feed(hungry) => hungry.remove_limit(),
+        FaultRepair::RemoveCpuLimit(limit) => limit.remove_limit(),
         FaultRepair::Relax(node, group) => {
             group.release()?;
             faulted.start(&[node])

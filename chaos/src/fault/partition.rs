@@ -213,8 +213,8 @@ async fn answers(faulted: &FaultedCluster, cuts: &[Cut]) -> anyhow::Result<Vec<b
         };
         let Some(at) = test_address(faulted, to, cut.port) else { return Ok(false) };
         let cluster = &faulted.cluster;
-        let knock = ConnectProbe { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
-        cluster.hosts.reaches(&knock).await
+        let connect_once = ConnectProbe { from, at, program: &cluster.tools.chaos, dir: cluster.dir() };
+        cluster.hosts.reaches(&connect_once).await
     });
     futures::future::try_join_all(asked).await
 }

@@ -151,8 +151,8 @@ async fn a_failover_with_a_leader_and_the_colon_form_switch_over() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let wish = format!("{}:{}", leader.name, replicas[0].name);
-    cluster.store.put(&cluster.key("failover"), &wish).await.unwrap();
+    let request = format!("{}:{}", leader.name, replicas[0].name);
+    cluster.store.put(&cluster.key("failover"), &request).await.unwrap();
     cluster.wait_leader(&[&leader.name, &replicas[1].name], TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

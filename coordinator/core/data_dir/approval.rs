@@ -91,25 +91,25 @@ pub struct AffectedData {
 
 /// Returns who must agree to this action.
 #[must_use]
-pub fn level(deed: ProtectedAction, stakes: &AffectedData) -> ApprovalLevel {
-    match deed {
+pub fn level(action: ProtectedAction, affected: &AffectedData) -> ApprovalLevel {
+    match action {
         // One person is enough if other copies have all of the data, which `weigh` has checked.
-        ProtectedAction::Purge if stakes.unique == WalAtRisk::Nothing => return ApprovalLevel::Confirm,
+        ProtectedAction::Purge if affected.unique == WalAtRisk::Nothing => return ApprovalLevel::Confirm,
         ProtectedAction::Purge
         | ProtectedAction::Unprotect
         | ProtectedAction::Forget
         | ProtectedAction::Lose => return ApprovalLevel::TwoPerson,
         ProtectedAction::Retire | ProtectedAction::Restore => {}
     }
-    let last = stakes.copies.is_none_or(|copies| copies == 0);
-    let by_unique = match stakes.unique {
+    let last = affected.copies.is_none_or(|copies| copies == 0);
+    let by_unique = match affected.unique {
         WalAtRisk::PossiblyAcknowledged | WalAtRisk::Unknown => ApprovalLevel::TwoPerson,
         WalAtRisk::Unacknowledged => ApprovalLevel::Confirm,
         WalAtRisk::Nothing => ApprovalLevel::Auto,
     };
-    let by_copies = match stakes.copies {
-        _ if stakes.leader || last => ApprovalLevel::TwoPerson,
-        Some(copies) if copies >= stakes.min_copies => ApprovalLevel::Auto,
+    let by_copies = match affected.copies {
+        _ if affected.leader || last => ApprovalLevel::TwoPerson,
+        Some(copies) if copies >= affected.min_copies => ApprovalLevel::Auto,
         _ => ApprovalLevel::Confirm,
     };
     by_unique.max(by_copies)
@@ -144,7 +144,8 @@ pub struct Clocks {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalSubject {
     /// The action.
-    pub deed: ProtectedAction,
+    #[serde(alias = "deed")]
+    pub action: ProtectedAction,
     /// The node or the cluster.
     pub place: String,
     /// The directory or entry, with device and inode.

@@ -6,12 +6,12 @@ pub(crate) mod crash;
 pub(crate) mod data_dir_missing;
 pub(crate) mod disk_full;
 pub(crate) mod handover;
+pub(crate) mod maintenance;
 mod may_promote;
 pub(crate) mod promote;
 pub(crate) mod stale_key;
 pub(crate) mod standby_cluster;
 pub(crate) mod switchover;
-pub(crate) mod upkeep;
 
 use alloc::string::String;
 use core::time::Duration;
@@ -205,7 +205,7 @@ fn run_as_primary(
     };
     let mut sync = primary::next_steps(seen, &mut memory, &view, epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
-    steps.extend(upkeep::upkeep(seen, &mut memory, epoch, &view, running));
+    steps.extend(maintenance::maintain(seen, &mut memory, epoch, &view, running));
     steps.extend(disk_full::ask_for_space(seen));
     let decision =
         match (held_back.or_else(|| disk_full::reason_without_candidate(seen)), seen.store.failover_due) {

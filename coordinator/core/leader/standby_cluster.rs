@@ -10,7 +10,7 @@ use dcs::{Epoch, Failover, Lsn, Versioned};
 
 use crate::decision::Decision;
 use crate::election::candidates;
-use crate::leader::{crash, switchover, upkeep};
+use crate::leader::{crash, maintenance, switchover};
 use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ProcessState, RunningPostgres, Upstream};
@@ -103,7 +103,7 @@ fn run_as_standby_leader(
     }
     // `pg_rewind` does not use a standby as source, so no member waits for a checkpoint here.
     memory.leader.checkpoint_epoch = Some(epoch);
-    steps.extend(upkeep::upkeep(seen, &mut memory, epoch, &view, running));
+    steps.extend(maintenance::maintain(seen, &mut memory, epoch, &view, running));
     let because = if seen.settings.pause { Reason::Paused } else { Reason::StandbyLeading };
     Decision::act(seen, memory, because, steps)
 }

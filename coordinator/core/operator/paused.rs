@@ -3,7 +3,9 @@
 
 use crate::decision::Decision;
 use crate::election::other_primary;
-use crate::leader::{after_store_outage, handover, promote, stale_key, standby_cluster, switchover, upkeep};
+use crate::leader::{
+    after_store_outage, handover, maintenance, promote, stale_key, standby_cluster, switchover,
+};
 use crate::memory::{Memory, StopIntent};
 use crate::observation::{LeaderKeyState, Observation};
 use crate::peers::{MAX_ANSWER_AGE, ask};
@@ -87,7 +89,7 @@ fn as_leader(seen: &Observation, mut memory: Memory) -> Decision {
     };
     let mut sync = primary::next_steps(seen, &mut memory, &view, held.epoch, running);
     let mut steps = core::mem::take(&mut sync.steps);
-    steps.extend(upkeep::upkeep(seen, &mut memory, held.epoch, &view, running));
+    steps.extend(maintenance::maintain(seen, &mut memory, held.epoch, &view, running));
     let decision = Decision::act(seen, memory, because, steps);
     match sync.wake {
         Some(wake) => decision.wake_by(wake),

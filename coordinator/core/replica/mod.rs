@@ -69,9 +69,9 @@ pub fn wait_after_store_rollback(seen: &Observation, memory: Memory, name: NodeN
     let leads = peer.is_some_and(
         |peer| matches!(&peer.answer, PeerReply::Answered(at, answer) if answer.primary && *at >= since),
     );
-    let wished = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }))
+    let is_requested = matches!(memory.intent, Some(StopIntent::Reinitialize { .. }))
         || seen.storage.data == DataDirState::Empty;
-    if wished || (leads && !store_rollback::needs_protection(seen)) {
+    if is_requested || (leads && !store_rollback::needs_protection(seen)) {
         return decide(seen, memory, &name);
     }
     let is_recent = |asked: Moment| asked >= since && seen.now.since(asked) < seen.settings.loop_wait;

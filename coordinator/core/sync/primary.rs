@@ -61,12 +61,12 @@ pub fn next_steps(
     epoch: Epoch,
     running: &RunningPostgres,
 ) -> SyncSteps {
-    let mut upkeep = advance(seen, memory, view, epoch, running);
+    let mut sync_steps = advance(seen, memory, view, epoch, running);
     if mode(seen) != SynchronousMode::Off {
         let watch = seen.now + CONNECTION_CHECK_INTERVAL;
-        upkeep.wake = Some(upkeep.wake.map_or(watch, |wake| wake.min(watch)));
+        sync_steps.wake = Some(sync_steps.wake.map_or(watch, |wake| wake.min(watch)));
     }
-    upkeep
+    sync_steps
 }
 
 fn advance(
@@ -76,31 +76,31 @@ fn advance(
     epoch: Epoch,
     running: &RunningPostgres,
 ) -> SyncSteps {
-    let mut upkeep = SyncSteps::default();
+    let mut sync_steps = SyncSteps::default();
     if is_view_stale(seen, view) {
         // Wait until the view shows this node's own last write.
-        return upkeep;
+        return sync_steps;
     }
     if mode(seen) == SynchronousMode::Off {
         memory.sync.active_names = None;
-        upkeep.steps.extend(view.sync.as_ref().map(|sync| Step::DeleteSync { guard: sync.revision }));
-        return upkeep;
+        sync_steps.steps.extend(view.sync.as_ref().map(|sync| Step::DeleteSync { guard: sync.revision }));
+        return sync_steps;
     }
     let in_force = track_active_names(seen, memory, epoch, running);
     if let Some(evict) = terminate_foreign_walsenders(seen, memory, view, running) {
-        upkeep.steps.push(evict);
-        upkeep.wake = Some(seen.now + CONFIRM_INTERVAL);
+        sync_steps.steps.push(evict);
+        sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
     let Some(record) = own_record(seen, view) else {
         let guard = view.sync.as_ref().map(|sync| sync.revision);
-        upkeep.steps.push(record_without_standbys(seen, guard, Some(running.timeline)));
-        return upkeep;
+        sync_steps.steps.push(record_without_standbys(seen, guard, Some(running.timeline)));
+        return sync_steps;
     };
     if is_write_pending(seen, view) {
         // A write with an unknown result could still arrive. A new write changes the revision, so
         // the old write then fails.
-        upkeep.steps.push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
-        return upkeep;
+        sync_steps.steps.push(Step::WriteSync { sync: record.value.clone(), guard: Some(record.revision) });
+        return sync_steps;
     }
     let mut situation = situation(seen, view, running, &in_force, record);
     // The last list may be in the configuration file but not loaded; the next start would load it.
@@ -113,7 +113,7 @@ fn advance(
         situation.settled = false;
         situation.confirmed.clear();
     }
-    upkeep.blocked = situation.strict && situation.wanted.is_empty();
+    sync_steps.blocked = situation.strict && situation.wanted.is_empty();
     let any = situation.any;
     let wanted = match resolver::next_change(&situation) {
         Some(SyncChange::Record(voters)) => {
@@ -125,8 +125,8 @@ fn advance(
                 whole: record.value.whole.or(Some(running.timeline)),
             };
             memory.sync.unseen_record = Some(sync.clone()).filter(|sync| !sync.standbys.is_empty());
-            upkeep.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
-            return upkeep;
+            sync_steps.steps.push(Step::WriteSync { sync, guard: Some(record.revision) });
+            return sync_steps;
         }
         Some(SyncChange::Names(wait)) => standby_names::text(&wait, any),
         // The mode changed: write the same list in the syntax of the new mode.
@@ -134,25 +134,25 @@ fn advance(
         None => in_force.text.clone(),
     };
     if wanted != in_force.text || unread {
-        set_standby_names(seen, memory, &mut upkeep, wanted);
+        set_standby_names(seen, memory, &mut sync_steps, wanted);
     } else if !situation.settled {
-        upkeep.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
+        sync_steps.wake = Some((in_force.since + RELOAD_TIME).max(seen.now + CONFIRM_INTERVAL));
     } else if situation.wanted.iter().any(|name| !situation.confirmed.contains(name)) {
-        upkeep.wake = Some(seen.now + CONFIRM_INTERVAL);
+        sync_steps.wake = Some(seen.now + CONFIRM_INTERVAL);
     }
-    upkeep
+    sync_steps
 }
 
 /// Sets the list, unless the same list was set a moment ago.
-fn set_standby_names(seen: &Observation, memory: &mut Memory, upkeep: &mut SyncSteps, wanted: String) {
+fn set_standby_names(seen: &Observation, memory: &mut Memory, sync_steps: &mut SyncSteps, wanted: String) {
     let Some(noted) = &mut memory.sync.active_names else { return };
     let recent = noted.asked.as_ref().filter(|(text, at)| *text == wanted && seen.now < *at + RETRY_DELAY);
     if let Some((_, at)) = recent {
-        upkeep.wake = Some(*at + RETRY_DELAY);
+        sync_steps.wake = Some(*at + RETRY_DELAY);
         return;
     }
     noted.asked = Some((wanted.clone(), seen.now));
-    upkeep.steps.push(Step::SetStandbyNames(wanted));
+    sync_steps.steps.push(Step::SetStandbyNames(wanted));
 }
 
 /// True if the view is older than the last sync record that this node wrote, or than a revision

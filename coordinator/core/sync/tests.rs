@@ -151,7 +151,7 @@ impl ModelState {
     }
 }
 
-fn wishes(standbys: u8, counts: &[usize]) -> Vec<ModelTarget> {
+fn targets(standbys: u8, counts: &[usize]) -> Vec<ModelTarget> {
     let mut found = Vec::new();
     for wanted in 0..1_u8 << standbys {
         for (any, strict) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -168,14 +168,14 @@ fn wishes(standbys: u8, counts: &[usize]) -> Vec<ModelTarget> {
 
 /// Visits every reachable state. Returns the first unsafe one and how it was reached.
 fn explore(standbys: u8, counts: &[usize], rule: ResolverFn) -> Result<BTreeSet<ModelState>, String> {
-    let wishes = wishes(standbys, counts);
+    let targets = targets(standbys, counts);
     let mut known: BTreeMap<VisibleState, Vec<SyncChange<u8>>> = BTreeMap::new();
     let mut from: BTreeMap<ModelState, Option<ModelState>> = BTreeMap::from([(ModelState::new(), None)]);
     let mut open = Vec::from([ModelState::new()]);
     while let Some(state) = open.pop() {
         let changes = known.entry(state.seen()).or_insert_with(|| {
             let mut changes: Vec<_> =
-                wishes.iter().filter_map(|action| rule(&situation(state.seen(), action))).collect();
+                targets.iter().filter_map(|action| rule(&situation(state.seen(), action))).collect();
             changes.dedup();
             changes
         });
@@ -235,9 +235,9 @@ fn every_candidate_has_all_commits_and_every_target_is_reached() {
     for (standbys, counts) in [(1, &[1][..]), (2, &[1, 2]), (3, &[1, 2])] {
         let states = explore(standbys, counts, next_change).unwrap_or_else(|why| panic!("{why}"));
         let views: BTreeSet<VisibleState> = states.iter().map(ModelState::seen).collect();
-        let wishes = wishes(standbys, &[1, 2, 3]);
+        let targets = targets(standbys, &[1, 2, 3]);
         for seen in &views {
-            for action in &wishes {
+            for action in &targets {
                 let changes = converges(*seen, action).unwrap_or_else(|why| panic!("{why}"));
                 assert!(changes <= 3, "{changes} changes from {seen:?} to {action:?}");
             }

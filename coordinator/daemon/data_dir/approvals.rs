@@ -169,14 +169,14 @@ pub fn approve(paths: &Paths, given: Approval, now: &Clocks) -> Result<ApprovalR
 /// person and the time.
 pub fn valid_approval(
     kept: &[StoredApproval],
-    deed: ProtectedAction,
+    action: ProtectedAction,
     object: &str,
     now: &Clocks,
 ) -> Option<(ApprovalRequest, VerifiedUser, Clocks)> {
     kept.iter().rev().find_map(|kept| {
         let request = &kept.request;
         let (by, at) = kept.agreed.as_ref()?;
-        let about = request.subject.deed == deed && request.subject.object == object;
+        let about = request.subject.action == action && request.subject.object == object;
         (about && request.spent && approval::check_not_expired(at, UNPROTECTED_TIME, now).is_ok())
             .then(|| (request.clone(), by.clone(), *at))
     })
@@ -270,7 +270,7 @@ mod tests {
 
     fn subject(paths: &Paths) -> ApprovalSubject {
         ApprovalSubject {
-            deed: ProtectedAction::Unprotect,
+            action: ProtectedAction::Unprotect,
             place: "n1".into(),
             object: data_directory(paths),
         }
@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn an_approved_loss_covers_one_directory_for_an_hour() {
         let ApprovalFolder { _folder, paths } = place();
-        let lose = ApprovalSubject { deed: ProtectedAction::Lose, ..subject(&paths) };
+        let lose = ApprovalSubject { action: ProtectedAction::Lose, ..subject(&paths) };
         let alice = person("alice", UserRight::Operate);
         let request = add_request(&paths, lose, ApprovalLevel::TwoPerson, alice, "we looked".into()).unwrap();
         assert!(!loss_agreed(&paths), "asking is not enough");

@@ -105,7 +105,7 @@ impl Events {
     /// Runs as long as the daemon.
     pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
         let mut changes = self.local.subscribe();
-        let mut desk: Option<EventDispatcher> = None;
+        let mut dispatcher: Option<EventDispatcher> = None;
         let mut last_leader = LastLeader::default();
         loop {
             let local = changes.borrow_and_update().clone();
@@ -116,29 +116,29 @@ impl Events {
                 self.cause.send_replace(last_leader.cause());
             }
             let wake = if is_on {
-                let desk =
-                    desk.get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
+                let dispatcher = dispatcher
+                    .get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
                 let waiting = waiting_approvals(&paths).await;
-                desk.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
-                desk.queue.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
+                dispatcher.check_for_events(&local, view.as_deref(), &waiting, last_leader.outage());
+                dispatcher.queue.next_try().min(Moment::now() + MAX_CHECK_INTERVAL)
             } else {
-                desk = None;
+                dispatcher = None;
                 Moment::default()
             };
             tokio::select! {
                 // The sender is in `self`.
                 _ = changes.changed() => {}
                 Ok(()) = seen.changed() => {}
-                () = settle(desk.as_mut()) => {}
+                () = settle(dispatcher.as_mut()) => {}
                 () = tokio::time::sleep(Moment::now().until(wake)), if is_on => {}
             }
         }
     }
 }
 
-async fn settle(desk: Option<&mut EventDispatcher>) {
-    match desk {
-        Some(desk) => desk.settle().await,
+async fn settle(dispatcher: Option<&mut EventDispatcher>) {
+    match dispatcher {
+        Some(dispatcher) => dispatcher.settle().await,
         None => std::future::pending().await,
     }
 }

@@ -283,7 +283,7 @@ impl EventQueue {
         let new = waiting.iter().filter(|request| !before.contains(&ticket(request)));
         new.map(|request| {
             let by = request.requester.name.as_deref().unwrap_or("a program");
-            let (act, object) = (request.subject.deed.command_name(), &request.subject.object);
+            let (act, object) = (request.subject.action.command_name(), &request.subject.object);
             let short: String = ticket(request).chars().take(8).collect();
             let text = format!(
                 "{by} asks to {act} {object}, and a second person must agree within {} minutes. Reason: {}. To agree: \

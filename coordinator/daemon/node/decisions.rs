@@ -257,12 +257,13 @@ impl Node {
 
     /// Logs a failure in full, but rarely if it repeats. Returns its summary.
     pub(crate) fn log_failure(&mut self, task: &Task, failure: &str) -> String {
-        let gist = summary(failure);
-        let news = self.decisions.log_limit.allows_rarely(&format!("{task} failed: {gist}"), Moment::now());
+        let short_text = summary(failure);
+        let news =
+            self.decisions.log_limit.allows_rarely(&format!("{task} failed: {short_text}"), Moment::now());
         if news || self.decisions.memory.failure.is_none() {
             tracing::error!("{task} failed: {failure}");
         }
-        gist
+        short_text
     }
 }
 

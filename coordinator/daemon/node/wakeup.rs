@@ -33,12 +33,12 @@ impl Node {
     /// can step down in time.
     pub(crate) fn next_cycle_time(&self) -> Moment {
         // The lease thread renews only if the loop has completed a cycle within `ttl`.
-        let pulse = self
+        let interval = self
             .postgres
             .instance
             .check_interval(self.commits_wait())
             .min(self.config.settings.cluster.ttl / 2);
-        let server_status = self.wakeup.at.min(Moment::now().add_aligned(pulse));
+        let server_status = self.wakeup.at.min(Moment::now().add_aligned(interval));
         self.lease.state.borrow().leading().map_or(server_status, |held| server_status.min(held.soft))
     }
 

@@ -47,8 +47,8 @@ impl CommandRunner {
             Err(reply) => return reply,
         };
         let now = book::clocks();
-        let standing = |deed: ProtectedAction| {
-            let (request, by, at) = book::valid_approval(&kept, deed, &object, now.as_ref()?)?;
+        let standing = |action: ProtectedAction| {
+            let (request, by, at) = book::valid_approval(&kept, action, &object, now.as_ref()?)?;
             let until = time(at.wall.saturating_add(UNPROTECTED_TIME.as_secs().cast_signed()));
             Some(json!({"by": [name(&request.requester), name(&by)], "until": until}))
         };
@@ -107,22 +107,22 @@ impl CommandRunner {
     ) -> Result<(ApprovalSubject, ApprovalLevel), CommandReply> {
         let status = self.status.borrow().clone();
         let node = || status.name.to_string();
-        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.command_name() == act);
-        let subject = match (deed, object) {
-            (Some(deed @ ProtectedAction::Purge), Some(entry)) => {
+        let action = ProtectedAction::ALL.into_iter().find(|action| action.command_name() == act);
+        let subject = match (action, object) {
+            (Some(action @ ProtectedAction::Purge), Some(entry)) => {
                 let level = self.required_approval(&entry).await?;
                 let object = book::describe_path(&purge::content(&self.records.quarantine.join(entry)));
-                return Ok((ApprovalSubject { deed, place: node(), object }, level));
+                return Ok((ApprovalSubject { action, place: node(), object }, level));
             }
             (Some(ProtectedAction::Purge), None) => {
                 return Err(CommandReply::text(400, "object is missing: name the entry of the quarantine"));
             }
-            (Some(deed @ (ProtectedAction::Unprotect | ProtectedAction::Lose)), None) => {
-                ApprovalSubject { deed, place: node(), object: book::data_directory(&self.records.paths) }
+            (Some(action @ (ProtectedAction::Unprotect | ProtectedAction::Lose)), None) => {
+                ApprovalSubject { action, place: node(), object: book::data_directory(&self.records.paths) }
             }
-            (Some(deed @ ProtectedAction::Forget), None) => {
+            (Some(action @ ProtectedAction::Forget), None) => {
                 let records = format!("the records of the cluster {}", status.scope);
-                ApprovalSubject { deed, place: node(), object: records }
+                ApprovalSubject { action, place: node(), object: records }
             }
             (Some(_), Some(_)) => {
                 return Err(CommandReply::text(
@@ -138,13 +138,13 @@ impl CommandRunner {
             }
         };
         // Assume the worst case, because nothing is known about the data.
-        let stakes = approval::AffectedData {
+        let affected = approval::AffectedData {
             leader: false,
             copies: None,
             min_copies: 0,
             unique: approval::WalAtRisk::Unknown,
         };
-        let level = approval::level(subject.deed, &stakes);
+        let level = approval::level(subject.action, &affected);
         Ok((subject, level))
     }
 
@@ -161,12 +161,14 @@ impl CommandRunner {
 
     /// Returns true if the subject has not changed since the person saw it.
     async fn is_unchanged(&self, seen: &ApprovalSubject) -> bool {
-        match seen.deed {
+        match seen.action {
             ProtectedAction::Purge => {
                 let here = seen.place == self.status.borrow().name.as_str();
                 here && self.records.entry(&seen.object).await.is_some()
             }
-            deed => self.subject(deed.command_name(), None).await.is_ok_and(|(present, _)| present == *seen),
+            action => {
+                self.subject(action.command_name(), None).await.is_ok_and(|(present, _)| present == *seen)
+            }
         }
     }
 
@@ -212,8 +214,8 @@ impl CommandRunner {
     ) -> CommandReply {
         let by = identity(by);
         let [act, place, object] = saw;
-        let deed = ProtectedAction::ALL.into_iter().find(|deed| deed.command_name() == act);
-        let subject = match deed.map(|deed| ApprovalSubject { deed, place, object }) {
+        let action = ProtectedAction::ALL.into_iter().find(|action| action.command_name() == act);
+        let subject = match action.map(|action| ApprovalSubject { action, place, object }) {
             Some(seen) if self.is_unchanged(&seen).await => Some(seen),
             _ => None,
         };
@@ -258,7 +260,7 @@ impl CommandRunner {
     /// Executes an approved action and returns its result.
     async fn execute(&self, request: &ApprovalRequest, by: &VerifiedUser) -> Result<String, String> {
         let minutes = UNPROTECTED_TIME.as_secs() / 60;
-        match request.subject.deed {
+        match request.subject.action {
             // The approval is stored on disk and is checked when it is needed.
             ProtectedAction::Unprotect => {
                 Ok(format!("deletion protection is off here for {minutes} minutes"))
@@ -338,7 +340,7 @@ fn row(kept: &StoredApproval) -> Value {
     };
     json!({
         "ticket": format!("{:032x}", request.ticket),
-        "act": request.subject.deed.command_name(),
+        "act": request.subject.action.command_name(),
         "place": request.subject.place,
         "object": request.subject.object,
         "takes": request.level,

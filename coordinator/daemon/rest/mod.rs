@@ -256,14 +256,14 @@ impl CommandRunner {
         let document = view.config.as_ref().map(|config| &config.value);
         let setting = |name: &str| document.and_then(|document| document.get(name));
         let is_on = setting("failsafe_mode").is_some_and(patch_config::is_on);
-        let wish = match PromiseRequest::read(body) {
+        let wanted = match PromiseRequest::read(body) {
             // The last leader may not know yet that the mode was turned off.
-            Ok(wish) if is_on || wish.is_for_vote() => wish,
+            Ok(wanted) if is_on || wanted.is_for_vote() => wanted,
             Err(why) if is_on => return CommandReply::text(400, why),
             _ => return CommandReply::text(502, ""),
         };
         let status = self.status.borrow().clone();
-        if wish.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
+        if wanted.is_older_than(status.postgres.server.as_ref().and_then(|server| server.timeline)) {
             return CommandReply::text(409, PromiseRefusal::Old.to_string());
         }
         let leads = || {
@@ -272,9 +272,9 @@ impl CommandRunner {
                 || (status.postgres.state == PostgresState::Running
                     && status.postgres.role == PostgresRole::Primary)
         };
-        match self.promises.give(&wish, &view, status.settings.ttl, leads).await {
+        match self.promises.give(&wanted, &view, status.settings.ttl, leads).await {
             Ok(promise) => {
-                if !wish.is_for_vote() {
+                if !wanted.is_for_vote() {
                     self.promises.store_slots(body);
                 }
                 CommandReply { lsn: position(&status), promise, ..CommandReply::text(200, "Accepted") }

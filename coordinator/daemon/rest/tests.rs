@@ -58,7 +58,7 @@ impl RunnerFixture {
             seen: no_view,
             node,
             refresh: None,
-            recollection: Default::default(),
+            recent_decisions: Default::default(),
         };
         let settings = ServerSettings { listen: "127.0.0.1:0".to_owned(), ..ServerSettings::default() };
         let server = RestServer::bind(&settings, inputs).unwrap();

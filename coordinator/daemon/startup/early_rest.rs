@@ -83,7 +83,7 @@ impl EarlyRest {
             seen: watch::Sender::new(WatchedView::default()).subscribe(),
             node: self.node.clone(),
             refresh: None,
-            recollection: RecentDecisions::default(),
+            recent_decisions: RecentDecisions::default(),
         };
         let opened = match self.port.as_ref().and_then(|port| port.try_clone().ok()) {
             Some(former) => RestServer::resume(&self.settings, inputs, former),

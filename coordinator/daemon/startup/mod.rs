@@ -177,7 +177,7 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
     background.spawn(malloc::trim_regularly());
     background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
     let lease = start_lease_thread(&node, &settings, &connection).await?;
-    let (recorder, recollection) = recorder(&node, &retries)?;
+    let (recorder, recent_decisions) = recorder(&node, &retries)?;
     let (saved_memory, promises) =
         (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
     let rest_parts = RestParts {
@@ -185,7 +185,7 @@ async fn with_store(mut found: StartupChecks, retries: Retries) -> anyhow::Resul
         dcs: &dcs,
         seen: &seen,
         client: &client,
-        recollection,
+        recent_decisions,
         promises: &promises,
         lease: &lease,
         rest_port,
@@ -237,7 +237,7 @@ fn log_warnings(settings: &Settings) {
 
 /// The recorder of decisions, and its copy for REST.
 fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, RecentDecisions)> {
-    let recollection = RecentDecisions::default();
+    let recent_decisions = RecentDecisions::default();
     let header = RecordingHeader {
         matriarch_decisions: FORMAT,
         version: api::MATRIARCH_VERSION.to_owned(),
@@ -245,8 +245,8 @@ fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, R
         name: node.name.to_string(),
     };
     let config::RecorderConfig { dir, size } = node.matriarch.recorder.clone();
-    let recorder = Recorder::start(dir, size, header, recollection.clone(), retries.clone());
-    Ok((recorder.context("starting the thread that records decisions")?, recollection))
+    let recorder = Recorder::start(dir, size, header, recent_decisions.clone(), retries.clone());
+    Ok((recorder.context("starting the thread that records decisions")?, recent_decisions))
 }
 
 /// Promises and votes of an earlier run of the daemon.
@@ -284,7 +284,7 @@ struct RestParts<'a> {
     dcs: &'a Dcs,
     seen: &'a watch::Receiver<WatchedView>,
     client: &'a RestClient,
-    recollection: RecentDecisions,
+    recent_decisions: RecentDecisions,
     promises: &'a Arc<Promises>,
     lease: &'a LeaseHandle,
     /// The open port of the daemon before.
@@ -311,8 +311,18 @@ impl RestParts<'_> {
         background: &mut JoinSet<()>,
         retries: &Retries,
     ) -> anyhow::Result<RestHandle> {
-        let Self { node, dcs, seen, client, recollection, promises, lease, rest_port, paths, known_timeline } =
-            self;
+        let Self {
+            node,
+            dcs,
+            seen,
+            client,
+            recent_decisions,
+            promises,
+            lease,
+            rest_port,
+            paths,
+            known_timeline,
+        } = self;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let unknown = NodeStatus { store: StoreStatus { known_timeline, ..unknown.store }, ..unknown };
         let (status, status_seen) = watch::channel(Arc::new(unknown));
@@ -325,7 +335,7 @@ impl RestParts<'_> {
             seen: seen.clone(),
             node: to_commands,
             refresh: Some(Arc::clone(&refresh)),
-            recollection,
+            recent_decisions,
         };
         let settings = api::server::ServerSettings::from(&node.restapi);
         let server = match rest_port {

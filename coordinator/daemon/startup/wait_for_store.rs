@@ -138,8 +138,8 @@ async fn keep_trying(
             Err(StoreObstacle::Temporary(why)) => {
                 rest.note_wait(&why, connection.way_out());
                 // Ignore digits, because the waiting time is different in each message.
-                let gist: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
-                if log_limit.allows_rarely(&gist, Moment::now()) {
+                let cause: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
+                if log_limit.allows_rarely(&cause, Moment::now()) {
                     tracing::warn!("waiting on {why}{}", connection.advice());
                 }
             }

@@ -293,7 +293,7 @@ fn why(top: &TopState) -> Vec<ScreenLine> {
         None => lines.push(ScreenLine::plain("It does not answer, so it cannot say.")),
         Some(("", _)) => lines.push(ScreenLine::plain("It does not run matriarch, so it cannot say.")),
         Some((because, steps)) => {
-            lines.push(ScreenLine::plain(because.to_owned()));
+            lines.push(ScreenLine::plain(because));
             lines.extend(steps.into_iter().map(|step| ScreenLine::plain(format!("- {step}"))));
         }
     }

@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 use rustix::ioctl::{Opcode, Updater, opcode};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::hosts::netns::{inside, ip};
@@ -35,7 +35,7 @@ const MAX_PACKET: usize = 2048;
 pub struct PacketDelay {
     forwarded: Arc<AtomicU64>,
     end: oneshot::Sender<()>,
-    task: JoinHandle<std::io::Result<()>>,
+    task: JoinSet<std::io::Result<()>>,
     namespace: String,
 }
 
@@ -53,7 +53,8 @@ impl PacketDelay {
         let device = register(inside(namespace, open_device)?)?;
         let forwarded = Arc::new(AtomicU64::new(0));
         let (end, ended) = oneshot::channel();
-        let task = tokio::spawn(forward(device, delay, Arc::clone(&forwarded), ended));
+        let mut task = JoinSet::new();
+        task.spawn(forward(device, delay, Arc::clone(&forwarded), ended));
         ip(&["-n", namespace, "link", "set", DEVICE, "up"]).await?;
         for peer in peers {
             let (peer, own) = (peer.to_string(), own.to_string());
@@ -74,10 +75,10 @@ impl PacketDelay {
     ///
     /// # Errors
     /// If the device failed during the delay.
-    pub async fn end(self) -> anyhow::Result<()> {
+    pub async fn end(mut self) -> anyhow::Result<()> {
         ip(&["-n", &self.namespace, "rule", "del", "pref", TABLE]).await?;
         drop(self.end);
-        self.task.await?.context("forward delayed packets")
+        self.task.join_next().await.context("the task is missing")??.context("forward delayed packets")
     }
 }
 

@@ -10,7 +10,7 @@ fn person(name: &str, role: UserRight) -> VerifiedUser {
 
 fn subject() -> ApprovalSubject {
     ApprovalSubject {
-        deed: ProtectedAction::Purge,
+        action: ProtectedAction::Purge,
         place: "n1".into(),
         object: "/data/pg.quarantine/a (1:2)".into(),
     }
@@ -60,8 +60,8 @@ fn told(
 #[test]
 fn the_affected_data_decides_the_approval_level() {
     let safe = AffectedData { leader: false, copies: Some(2), min_copies: 2, unique: WalAtRisk::Nothing };
-    for deed in [ProtectedAction::Retire, ProtectedAction::Restore] {
-        for (stakes, wanted) in [
+    for action in [ProtectedAction::Retire, ProtectedAction::Restore] {
+        for (affected, wanted) in [
             (safe, ApprovalLevel::Auto),
             (AffectedData { copies: Some(1), ..safe }, ApprovalLevel::Confirm),
             (AffectedData { copies: Some(0), ..safe }, ApprovalLevel::TwoPerson),
@@ -76,7 +76,7 @@ fn the_affected_data_decides_the_approval_level() {
             ),
             (AffectedData { unique: WalAtRisk::Unknown, copies: Some(1), ..safe }, ApprovalLevel::TwoPerson),
         ] {
-            assert_eq!(level(deed, &stakes), wanted, "{deed:?} {stakes:?}");
+            assert_eq!(level(action, &affected), wanted, "{action:?} {affected:?}");
         }
     }
     assert_eq!(level(ProtectedAction::Purge, &safe), ApprovalLevel::Confirm);
@@ -84,8 +84,8 @@ fn the_affected_data_decides_the_approval_level() {
         level(ProtectedAction::Purge, &AffectedData { unique: WalAtRisk::Unacknowledged, ..safe }),
         ApprovalLevel::TwoPerson
     );
-    for deed in [ProtectedAction::Unprotect, ProtectedAction::Forget, ProtectedAction::Lose] {
-        assert_eq!(level(deed, &safe), ApprovalLevel::TwoPerson, "{deed:?}");
+    for action in [ProtectedAction::Unprotect, ProtectedAction::Forget, ProtectedAction::Lose] {
+        assert_eq!(level(action, &safe), ApprovalLevel::TwoPerson, "{action:?}");
     }
 }
 
@@ -115,7 +115,7 @@ fn each_missing_condition_denies_the_action() {
             ApprovalDenial::OtherSubject,
         ),
         (|_, approval| approval.subject.place = "n2".into(), ApprovalDenial::OtherSubject),
-        (|_, approval| approval.subject.deed = ProtectedAction::Retire, ApprovalDenial::OtherSubject),
+        (|_, approval| approval.subject.action = ProtectedAction::Retire, ApprovalDenial::OtherSubject),
         (|_, approval| approval.by.name = None, ApprovalDenial::Nameless),
         (|_, approval| approval.by.automation = true, ApprovalDenial::Automation),
         (|_, approval| approval.by.role = UserRight::Read, ApprovalDenial::MayNotApprove),

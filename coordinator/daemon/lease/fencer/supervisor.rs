@@ -167,16 +167,16 @@ async fn without_blocking<T: Send + 'static>(
 /// orders.
 async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Result<ConnectedFencer> {
     let FencerLink { socket, process } = link;
-    let ear = socket.try_clone()?;
+    let receiving = socket.try_clone()?;
     let plain = Plain::from(socket);
     plain.set_nonblocking(true)?;
-    let mouth = UnixDatagram::from_std(plain)?;
+    let sending = UnixDatagram::from_std(plain)?;
     let mut buffer = vec![0; LARGEST];
-    match tokio::time::timeout(time_limit, mouth.recv(&mut buffer)).await {
+    match tokio::time::timeout(time_limit, sending.recv(&mut buffer)).await {
         Ok(said) => {
             let report = buffer.get(..said?).and_then(FencerReport::decode);
             let report = report.ok_or_else(|| io::Error::other("it ended the conversation"))?;
-            Ok(ConnectedFencer { reader: ear, writer: mouth, process, report })
+            Ok(ConnectedFencer { reader: receiving, writer: sending, process, report })
         }
         Err(_) => {
             let _ = process.signal(Signal::KILL);
@@ -189,7 +189,7 @@ async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Re
 async fn read_reports(
     fence: &FencerClient,
     launch: &FencerLaunch,
-    mouth: &UnixDatagram,
+    sending: &UnixDatagram,
     mut last: FencerReport,
 ) -> &'static str {
     let mut buffer = vec![0; LARGEST];
@@ -199,7 +199,7 @@ async fn read_reports(
         let time_limit = Moment::now().until(last_report + ANSWER_TIMEOUT);
         let said = tokio::select! {
             biased;
-            said = mouth.recv(&mut buffer) => said,
+            said = sending.recv(&mut buffer) => said,
             () = fence.ordered.notified() => {
                 if !expected {
                     // The time limit for the answer starts now.
@@ -210,7 +210,7 @@ async fn read_reports(
             () = tokio::time::sleep(time_limit), if expected => {
                 // After the daemon was suspended, reports may wait in the socket. Read them before
                 // giving up.
-                match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, mouth.recv(&mut buffer)).await {
+                match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, sending.recv(&mut buffer)).await {
                     Ok(said) => said,
                     Err(_) => return "does not answer",
                 }

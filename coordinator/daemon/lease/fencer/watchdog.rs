@@ -182,8 +182,8 @@ mod tests {
         let section =
             config::WatchdogConfig { mode, device: "/dev/watchdog".into(), safety_margin, testing: false };
         let ttl = Duration::from_secs(ttl);
-        let wish = wanted(&section, ttl, ttl, dcs::ETCD_CLOCK).unwrap().settings;
-        (wish.timeout, wish.limit)
+        let request = wanted(&section, ttl, ttl, dcs::ETCD_CLOCK).unwrap().settings;
+        (request.timeout, request.limit)
     }
 
     /// P214: uses the timeout of Patroni if it is safe.

@@ -30,7 +30,7 @@ const MEMBER_CLOCK: u64 = dcs::ETCD_CLOCK;
 /// The state of failsafe mode on this node.
 pub struct Failsafe {
     promises: Arc<Promises>,
-    leaves: FailsafeCalls,
+    answers_to_leader: FailsafeCalls,
     /// The answers to this candidate.
     votes: FailsafeCalls,
     record: FailsafeRecord,
@@ -41,8 +41,8 @@ pub struct Failsafe {
 impl Failsafe {
     /// Starts with no answers. Promises may come from an earlier run of the daemon.
     pub fn new(promises: Arc<Promises>, client: RestClient) -> Self {
-        let (leaves, votes) = (FailsafeCalls::new(client.clone()), FailsafeCalls::new(client));
-        Self { promises, leaves, votes, record: FailsafeRecord::default(), active: None }
+        let (answers_to_leader, votes) = (FailsafeCalls::new(client.clone()), FailsafeCalls::new(client));
+        Self { promises, answers_to_leader, votes, record: FailsafeRecord::default(), active: None }
     }
 
     /// Returns the known promises. Read the lease first: a node that promises checks its lease
@@ -50,7 +50,7 @@ impl Failsafe {
     pub fn observation(&self) -> FailsafeState {
         FailsafeState {
             unconfirmed: self.record.unconfirmed.clone(),
-            answers: self.leaves.known.clone(),
+            answers: self.answers_to_leader.known.clone(),
             votes: self.votes.known.clone(),
             promise: self.promises.valid_promise(),
             slots: self.promises.slots(),
@@ -73,7 +73,7 @@ impl Failsafe {
     /// Returns after the next answer or write of the record. Pends while there is none.
     pub async fn next(&mut self) {
         tokio::select! {
-            () = self.leaves.next() => {}
+            () = self.answers_to_leader.next() => {}
             () = self.votes.next() => {}
             () = self.record.written() => {}
         }
@@ -88,7 +88,7 @@ impl Node {
         let question = FailsafeQuestion { held, span: self.config.settings.cluster.ttl, votes: false };
         let about = self.request_body();
         for name in names {
-            self.failsafe.leaves.ask(name, address(&view, name), &question, &about);
+            self.failsafe.answers_to_leader.ask(name, address(&view, name), &question, &about);
         }
     }
 
@@ -105,10 +105,10 @@ impl Node {
         }
         if names.contains(&me) {
             let (promises, lease) = (Arc::clone(&self.failsafe.promises), self.lease.state.clone());
-            let wish = PromiseRequest::own(&me, epoch, now, question.span);
+            let request = PromiseRequest::own(&me, epoch, now, question.span);
             let vote = async move {
                 let leads = || lease.borrow().held.is_some_and(|held| Moment::now() < held.hard);
-                promises.give(&wish, &view, ttl, leads).await
+                promises.give(&request, &view, ttl, leads).await
             };
             self.failsafe.votes.ask_myself(&me, &question, vote);
         }
@@ -170,10 +170,10 @@ impl Node {
     pub(crate) fn give_promises_back(&mut self, epoch: Epoch) {
         let view = self.store.watched.borrow().view.clone().unwrap_or_default();
         let about = self.request_body();
-        for (name, url) in self.failsafe.leaves.promised(epoch) {
+        for (name, url) in self.failsafe.answers_to_leader.promised(epoch) {
             let published = view.members.get(&name).and_then(|member| member.api_url.as_deref());
             let url = published.map_or(url, failsafe_url);
-            self.failsafe.leaves.release_promise(&name, url, epoch, &about);
+            self.failsafe.answers_to_leader.release_promise(&name, url, epoch, &about);
         }
     }
 }
@@ -319,7 +319,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one question.
 struct FailsafeResult {
-    log_limit: FailsafeReply,
+    reply: FailsafeReply,
     /// The member runs Patroni, which does not save its promise.
     forgetful: bool,
     /// WAL position of the member.
@@ -417,7 +417,7 @@ impl FailsafeCalls {
                 Err(refusal) => FailsafeReply::Refused(refusal.to_string()),
             };
             let asked = MemberPromise { epoch, sent, span, forgetful: false };
-            (me, Some(asked), FailsafeResult { log_limit: reply, forgetful: false, at: None })
+            (me, Some(asked), FailsafeResult { reply, forgetful: false, at: None })
         });
     }
 
@@ -449,13 +449,13 @@ impl FailsafeCalls {
     /// Processes the next answer. Pends while no question is open.
     pub async fn next(&mut self) {
         match self.open.join_next().await {
-            Some(Ok((name, Some(asked), reply))) => {
+            Some(Ok((name, Some(asked), result))) => {
                 if let Some(promise_answer) = self.known.get_mut(&name) {
-                    if reply.log_limit == FailsafeReply::Promised {
+                    if result.reply == FailsafeReply::Promised {
                         promise_answer.given = Some(asked);
                     }
-                    promise_answer.at = reply.at.or(promise_answer.at);
-                    (promise_answer.reply, promise_answer.open) = (reply.log_limit, false);
+                    promise_answer.at = result.at.or(promise_answer.at);
+                    (promise_answer.reply, promise_answer.open) = (result.reply, false);
                 }
             }
             Some(Ok(_)) => {}
@@ -483,7 +483,7 @@ pub fn promise_text(epoch: Epoch, nonce: u64, span: Duration) -> String {
 
 impl FailsafeResult {
     fn nothing() -> Self {
-        Self { log_limit: FailsafeReply::Nothing, forgetful: false, at: None }
+        Self { reply: FailsafeReply::Nothing, forgetful: false, at: None }
     }
 }
 
@@ -492,17 +492,16 @@ fn parse_answer(answer: Result<RestResponse, CallError>, wanted: &str) -> Failsa
     let text = answer.text();
     let header = |name: &str| answer.headers.get(name).and_then(|value| value.to_str().ok());
     let at = header("lsn").and_then(|at| at.parse().ok()).map(Lsn);
-    let refused =
-        |why: String| FailsafeResult { log_limit: FailsafeReply::Refused(why), forgetful: false, at };
+    let refused = |why: String| FailsafeResult { reply: FailsafeReply::Refused(why), forgetful: false, at };
     if answer.code != 200 || text != "Accepted" {
         let said: String = text.chars().take(200).collect();
         return refused(format!("it answers {} {said}", answer.code).trim_end().to_owned());
     }
     match answer.headers.contains_key(PROMISE) {
         true if header(PROMISE) == Some(wanted) => {
-            FailsafeResult { log_limit: FailsafeReply::Promised, forgetful: false, at }
+            FailsafeResult { reply: FailsafeReply::Promised, forgetful: false, at }
         }
         true => refused("it promises something else".to_owned()),
-        false => FailsafeResult { log_limit: FailsafeReply::Promised, forgetful: true, at },
+        false => FailsafeResult { reply: FailsafeReply::Promised, forgetful: true, at },
     }
 }

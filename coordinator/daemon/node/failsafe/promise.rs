@@ -250,7 +250,7 @@ impl Promises {
     /// text of the promise if the leader runs matriarch.
     pub async fn give(
         &self,
-        wish: &PromiseRequest,
+        request: &PromiseRequest,
         view: &ClusterView,
         ttl: Duration,
         leads: impl Fn() -> bool,
@@ -266,12 +266,12 @@ impl Promises {
             if now < kept.silent_until {
                 return Err(PromiseRefusal::Forgot);
             }
-            if wish.votes {
-                let (vote, said) = answer_candidate(&kept, wish, view, ttl, now)?;
+            if request.votes {
+                let (vote, said) = answer_candidate(&kept, request, view, ttl, now)?;
                 kept.vote = Some(vote);
                 said
             } else {
-                let (next, said) = answer_leader(&kept, wish, view, ttl, now)?;
+                let (next, said) = answer_leader(&kept, request, view, ttl, now)?;
                 kept.promise = next;
                 said
             }
@@ -346,13 +346,13 @@ fn read(text: &[u8], boot: &str) -> Option<PromiseState> {
 /// node may vote for several candidates, because the store gives the lease to one of them.
 fn answer_candidate(
     state: &PromiseState,
-    wish: &PromiseRequest,
+    request: &PromiseRequest,
     view: &ClusterView,
     ttl: Duration,
     now: Moment,
 ) -> Result<(Vote, Option<String>), PromiseRefusal> {
-    let (over, number, span) = wish.terms.ok_or(PromiseRefusal::Unknown)?;
-    if !view.members.contains_key(&wish.leader) && !view.failsafe.voters.contains(&wish.leader) {
+    let (over, number, span) = request.terms.ok_or(PromiseRefusal::Unknown)?;
+    if !view.members.contains_key(&request.leader) && !view.failsafe.voters.contains(&request.leader) {
         return Err(PromiseRefusal::Unknown);
     }
     if over < view.epoch() {
@@ -361,7 +361,7 @@ fn answer_candidate(
     if span > ttl * VOTE_TTLS * 2 {
         return Err(PromiseRefusal::Long);
     }
-    let bound = state.promise.as_ref().filter(|kept| now < kept.until && kept.leader != wish.leader);
+    let bound = state.promise.as_ref().filter(|kept| now < kept.until && kept.leader != request.leader);
     if let Some(kept) = bound {
         return Err(PromiseRefusal::Bound(kept.leader.clone()));
     }
@@ -374,25 +374,25 @@ fn answer_candidate(
 /// Decides about the question of a leader. Returns the new promise and the text for the leader.
 fn answer_leader(
     state: &PromiseState,
-    wish: &PromiseRequest,
+    request: &PromiseRequest,
     view: &ClusterView,
     ttl: Duration,
     now: Moment,
 ) -> Result<(Option<StoredPromise>, Option<String>), PromiseRefusal> {
     let kept = state.promise.as_ref();
-    let listed = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(&wish.leader));
-    let led = view.leader.as_ref().filter(|leader| leader.name == wish.leader);
+    let listed = view.failsafe.members.as_ref().is_some_and(|record| record.contains_key(&request.leader));
+    let led = view.leader.as_ref().filter(|leader| leader.name == request.leader);
     let known = listed || led.is_some();
     // A new promise never shortens an earlier one.
     let bound = kept.map(|kept| kept.until).unwrap_or_default();
-    let Some((epoch, number, span)) = wish.terms else {
-        let ours = view.members.get(&wish.leader).is_some_and(|member| member.matriarch.is_some());
+    let Some((epoch, number, span)) = request.terms else {
+        let ours = view.members.get(&request.leader).is_some_and(|member| member.matriarch.is_some());
         // Patroni answers every request with success. If the named leader runs matriarch, this is
         // not its own request, so it gets no promise (F171).
         if !known || ours {
             return Ok((kept.cloned(), None));
         }
-        let leader = wish.leader.clone();
+        let leader = request.leader.clone();
         let until = bound.max(now + ttl);
         return Ok((Some(StoredPromise { leader, epoch: None, number: (0, 0), span: ttl, until }), None));
     };
@@ -400,13 +400,13 @@ fn answer_leader(
         return Err(PromiseRefusal::Unknown);
     }
     let other =
-        view.leader.as_ref().is_some_and(|leader| leader.epoch == epoch && leader.name != wish.leader);
+        view.leader.as_ref().is_some_and(|leader| leader.epoch == epoch && leader.name != request.leader);
     let binding = kept.filter(|kept| now < kept.until);
     let later = binding.and_then(|kept| kept.epoch).is_some_and(|before| before > epoch);
     if epoch < view.epoch() || other || later {
         return Err(PromiseRefusal::Old);
     }
-    let same = kept.filter(|kept| kept.leader == wish.leader && kept.epoch == Some(epoch));
+    let same = kept.filter(|kept| kept.leader == request.leader && kept.epoch == Some(epoch));
     // A leader without a revision runs an older version. Then compare only the times.
     let known = |kept: &StoredPromise| if number.0 == 0 { (0, kept.number.1) } else { kept.number };
     if same.is_some_and(|kept| number <= known(kept)) {
@@ -423,7 +423,7 @@ fn answer_leader(
         return Err(PromiseRefusal::Voted);
     }
     let until = bound.max(now + span);
-    let promised = StoredPromise { leader: wish.leader.clone(), epoch: Some(epoch), number, span, until };
+    let promised = StoredPromise { leader: request.leader.clone(), epoch: Some(epoch), number, span, until };
     Ok((Some(promised), Some(promise_text(epoch, number.1, span))))
 }
 
@@ -441,7 +441,7 @@ mod tests {
         NodeName::new(text).unwrap()
     }
 
-    fn wish(leader: &str, epoch: i64, nonce: u64, millis: u64) -> PromiseRequest {
+    fn request(leader: &str, epoch: i64, nonce: u64, millis: u64) -> PromiseRequest {
         let terms = json!({"epoch": epoch, "nonce": nonce, "millis": millis});
         PromiseRequest::read(&json!({"name": leader, "matriarch": terms})).unwrap()
     }
@@ -469,7 +469,7 @@ mod tests {
         let promises = open(dir.path());
         assert_eq!(promises.valid_promise(), None);
         let before = Moment::now();
-        let said = promises.give(&wish("n1", 7, 5, 10_000), &view(), TTL, || false).await;
+        let said = promises.give(&request("n1", 7, 5, 10_000), &view(), TTL, || false).await;
         assert_eq!(said, Ok(Some("7 5 10000".to_owned())));
         let given = promises.valid_promise().unwrap();
         assert!(given.leader == name("n1") && given.until >= before + TTL, "{given:?}");
@@ -487,7 +487,7 @@ mod tests {
         // A released promise stays released after a restart.
         std::fs::write(&file, text).unwrap();
         let promises = open(dir.path());
-        assert_eq!(promises.give(&wish("n1", 7, 6, 0), &view(), TTL, || false).await, Ok(None));
+        assert_eq!(promises.give(&request("n1", 7, 6, 0), &view(), TTL, || false).await, Ok(None));
         assert_eq!((promises.valid_promise(), open(dir.path()).valid_promise()), (None, None));
     }
 
@@ -496,24 +496,24 @@ mod tests {
     async fn what_is_replayed_or_outdated_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
-        let ask = async |wish: PromiseRequest| promises.give(&wish, &view(), TTL, || false).await;
-        assert!(ask(wish("n1", 7, 5, 1000)).await.is_ok());
+        let ask = async |request: PromiseRequest| promises.give(&request, &view(), TTL, || false).await;
+        assert!(ask(request("n1", 7, 5, 1000)).await.is_ok());
         let given = promises.valid_promise();
-        assert_eq!(ask(wish("n1", 7, 5, 10_000)).await, Err(PromiseRefusal::Replayed));
-        assert_eq!(ask(wish("n1", 7, 4, 10_000)).await, Err(PromiseRefusal::Replayed));
-        assert_eq!(ask(wish("n1", 6, 9, 10_000)).await, Err(PromiseRefusal::Old));
+        assert_eq!(ask(request("n1", 7, 5, 10_000)).await, Err(PromiseRefusal::Replayed));
+        assert_eq!(ask(request("n1", 7, 4, 10_000)).await, Err(PromiseRefusal::Replayed));
+        assert_eq!(ask(request("n1", 6, 9, 10_000)).await, Err(PromiseRefusal::Old));
         assert_eq!(
-            ask(wish("n2", 7, 9, 10_000)).await,
+            ask(request("n2", 7, 9, 10_000)).await,
             Err(PromiseRefusal::Old),
             "another one leads in that epoch"
         );
-        assert_eq!(ask(wish("n9", 8, 9, 10_000)).await, Err(PromiseRefusal::Unknown));
-        assert_eq!(ask(wish("n1", 7, 9, 20_001)).await, Err(PromiseRefusal::Long));
+        assert_eq!(ask(request("n9", 8, 9, 10_000)).await, Err(PromiseRefusal::Unknown));
+        assert_eq!(ask(request("n1", 7, 9, 20_001)).await, Err(PromiseRefusal::Long));
         // A request in Patroni's format in the name of a leader that runs matriarch.
         let plain = PromiseRequest::read(&json!({"name": "n1"})).unwrap();
         assert_eq!(ask(plain).await, Ok(None));
         assert_eq!(promises.valid_promise(), given, "nothing has changed it");
-        assert!(ask(wish("n1", 7, 6, 1000)).await.is_ok());
+        assert!(ask(request("n1", 7, 6, 1000)).await.is_ok());
         assert!(promises.valid_promise().unwrap().until > given.unwrap().until);
     }
 
@@ -525,8 +525,8 @@ mod tests {
         let promises = open(dir.path());
         let ask = async |revision: i64, nonce: u64| {
             let terms = json!({"epoch": 7, "revision": revision, "nonce": nonce, "millis": 1000});
-            let wish = PromiseRequest::read(&json!({"name": "n1", "matriarch": terms})).unwrap();
-            promises.give(&wish, &view(), TTL, || false).await.map(drop)
+            let request = PromiseRequest::read(&json!({"name": "n1", "matriarch": terms})).unwrap();
+            promises.give(&request, &view(), TTL, || false).await.map(drop)
         };
         assert_eq!(ask(7, 5_000_000).await, Ok(()));
         assert_eq!(ask(9, 4000).await, Ok(()));
@@ -548,20 +548,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut view = view();
         view.failsafe.voters = ["n1", "n2", "n3"].map(name).into();
-        let ask = async |dir: &std::path::Path, wish: PromiseRequest| {
-            open(dir).give(&wish, &view, TTL, || false).await
+        let ask = async |dir: &std::path::Path, request: PromiseRequest| {
+            open(dir).give(&request, &view, TTL, || false).await
         };
         // Each call starts the daemon again.
         assert_eq!(ask(dir.path(), ballot("n9", 7)).await, Err(PromiseRefusal::Unknown));
         assert_eq!(ask(dir.path(), ballot("n3", 6)).await, Err(PromiseRefusal::Old));
         assert_eq!(ask(dir.path(), ballot("n3", 7)).await, Ok(Some("7 5 40000".to_owned())));
-        assert_eq!(ask(dir.path(), wish("n1", 7, 5, 1000)).await, Err(PromiseRefusal::Voted));
+        assert_eq!(ask(dir.path(), request("n1", 7, 5, 1000)).await, Err(PromiseRefusal::Voted));
         assert!(ask(dir.path(), ballot("n2", 7)).await.is_ok(), "the store gives the lease to one of them");
-        assert!(ask(dir.path(), wish("n3", 8, 6, 1000)).await.is_err(), "the record does not name it");
-        assert!(ask(dir.path(), wish("n1", 8, 6, 1000)).await.is_ok(), "a later leader");
+        assert!(ask(dir.path(), request("n3", 8, 6, 1000)).await.is_err(), "the record does not name it");
+        assert!(ask(dir.path(), request("n1", 8, 6, 1000)).await.is_ok(), "a later leader");
 
         let dir = tempfile::tempdir().unwrap();
-        assert!(ask(dir.path(), wish("n1", 7, 5, 10_000)).await.is_ok());
+        assert!(ask(dir.path(), request("n1", 7, 5, 10_000)).await.is_ok());
         assert_eq!(ask(dir.path(), ballot("n3", 7)).await, Err(PromiseRefusal::Bound(name("n1"))));
         assert!(ask(dir.path(), ballot("n1", 7)).await.is_ok(), "it was promised to that one");
     }
@@ -572,7 +572,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().join("pg"));
         let ask = async |promises: Promises| {
-            promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await.map(drop)
+            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || false).await.map(drop)
         };
         assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Err(PromiseRefusal::Forgot));
         assert_eq!(ask(Promises::load(&paths, &name("n2"), TTL, true)).await, Ok(()), "the file is there");
@@ -596,7 +596,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(dir.path());
         assert_eq!(
-            promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || true).await,
+            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || true).await,
             Err(PromiseRefusal::Leads)
         );
         assert_eq!(promises.valid_promise(), None);
@@ -607,7 +607,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let promises = open(&dir.path().join("no/such/folder"));
         assert_eq!(
-            promises.give(&wish("n1", 7, 5, 1000), &view(), TTL, || false).await,
+            promises.give(&request("n1", 7, 5, 1000), &view(), TTL, || false).await,
             Err(PromiseRefusal::Disk)
         );
         assert!(promises.valid_promise().is_some(), "it is kept all the same");

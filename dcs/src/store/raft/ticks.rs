@@ -33,7 +33,7 @@ pub(crate) struct Ticks {
     /// When this member wants to wake up.
     wake: Moment,
     /// When [`RaftNode::maintain`] ran last.
-    cared: Moment,
+    maintained: Moment,
     backoff: ElectionBackoff,
 }
 
@@ -75,7 +75,7 @@ impl ElectionBackoff {
 
 impl Ticks {
     pub fn start(now: Moment) -> Self {
-        Self { counted: now, wake: now, cared: now, backoff: ElectionBackoff::default() }
+        Self { counted: now, wake: now, maintained: now, backoff: ElectionBackoff::default() }
     }
 
     /// Starts the time until the next election again: the leader was heard.
@@ -140,8 +140,8 @@ impl RaftNode {
             }
         }
         self.pending.expire(now, "the embedded store did not reach a quorum in time");
-        if now.since(self.ticks.cared) >= tick {
-            self.ticks.cared = now;
+        if now.since(self.ticks.maintained) >= tick {
+            self.ticks.maintained = now;
             self.maintain(now)?;
         }
         Ok(())

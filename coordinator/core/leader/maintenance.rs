@@ -18,7 +18,7 @@ const HISTORY_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Repairs shared records, maintains slots, and runs the checkpoint that `pg_rewind` on other
 /// members needs.
-pub fn upkeep(
+pub fn maintain(
     seen: &Observation,
     memory: &mut Memory,
     epoch: Epoch,
