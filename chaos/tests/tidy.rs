@@ -263,7 +263,7 @@ fn modules_used(text: &str) -> BTreeSet<String> {
 
 /// Returns folders that import each other in a circle, if there are any. `files` are the files of
 /// one package with their paths in it.
-fn others(files: &[(&str, &str)]) -> Option<String> {
+fn circle(files: &[(&str, &str)]) -> Option<String> {
     let mut left: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (path, text) in files {
         if let Some((folder, _)) = path.split_once('/') {
@@ -524,7 +524,7 @@ fn folders_import_each_other_in_no_circle() {
         });
         let own: Vec<(&str, &str)> = own.collect();
         assert!(!own.is_empty(), "{source} has no files");
-        assert_eq!(others(&own), None, "{source}: move what both need into a third folder");
+        assert_eq!(circle(&own), None, "{source}: move what both need into a third folder");
     }
     let planted = [
         ("a/mod.rs", "use crate::{\n    b::{self, C},\n    d,\n};"),
@@ -532,7 +532,7 @@ fn folders_import_each_other_in_no_circle() {
         ("d/mod.rs", "use crate::e::F;\n#[cfg(test)]\nmod tests {\n    use crate::a::H;\n}"),
         ("e.rs", "use crate::a::H;"),
     ];
-    assert_eq!(others(&planted), None);
+    assert_eq!(circle(&planted), None);
     let closed = [planted.as_slice(), &[("d/y.rs", "use crate::a::H;")]].concat();
-    assert_eq!(others(&closed).as_deref(), Some("a uses b uses d uses a"));
+    assert_eq!(circle(&closed).as_deref(), Some("a uses b uses d uses a"));
 }

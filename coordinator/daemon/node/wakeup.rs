@@ -38,8 +38,8 @@ impl Node {
             .instance
             .check_interval(self.commits_wait())
             .min(self.config.settings.cluster.ttl / 2);
-        let server_status = self.wakeup.at.min(Moment::now().add_aligned(interval));
-        self.lease.state.borrow().leading().map_or(server_status, |held| server_status.min(held.soft))
+        let next = self.wakeup.at.min(Moment::now().add_aligned(interval));
+        self.lease.state.borrow().leading().map_or(next, |held| next.min(held.soft))
     }
 
     /// Returns true if commits wait for a standby. The node must then notice its failure at once.
