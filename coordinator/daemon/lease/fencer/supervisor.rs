@@ -50,9 +50,9 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 /// A connected fencer that has sent its first report.
 struct ConnectedFencer {
     /// Socket for orders.
-    reader: OwnedFd,
+    orders: OwnedFd,
     /// Socket for reports.
-    writer: UnixDatagram,
+    reports: UnixDatagram,
     process: Pidfd,
     report: FencerReport,
 }
@@ -84,11 +84,11 @@ pub async fn supervise(flags: Arc<LeaseFlags>, state: Arc<watch::Sender<LeaseSta
                 }
             }
         };
-        fence.connect(connected.reader, connected.report);
+        fence.connect(connected.orders, connected.report);
         log_start(&connected.report);
         log_problems(&state, None);
         let began = Moment::now();
-        let why = read_reports(fence, &launch, &connected.writer, connected.report).await;
+        let why = read_reports(fence, &launch, &connected.reports, connected.report).await;
         // Kill the old fencer: if it was only suspended, it could wake up with an old deadline.
         let _ = connected.process.signal(Signal::KILL);
         fence.disconnect();
@@ -167,16 +167,16 @@ async fn without_blocking<T: Send + 'static>(
 /// orders.
 async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Result<ConnectedFencer> {
     let FencerLink { socket, process } = link;
-    let receiving = socket.try_clone()?;
+    let orders = socket.try_clone()?;
     let plain = Plain::from(socket);
     plain.set_nonblocking(true)?;
-    let sending = UnixDatagram::from_std(plain)?;
+    let reports = UnixDatagram::from_std(plain)?;
     let mut buffer = vec![0; LARGEST];
-    match tokio::time::timeout(time_limit, sending.recv(&mut buffer)).await {
+    match tokio::time::timeout(time_limit, reports.recv(&mut buffer)).await {
         Ok(said) => {
             let report = buffer.get(..said?).and_then(FencerReport::decode);
             let report = report.ok_or_else(|| io::Error::other("it ended the conversation"))?;
-            Ok(ConnectedFencer { reader: receiving, writer: sending, process, report })
+            Ok(ConnectedFencer { orders, reports, process, report })
         }
         Err(_) => {
             let _ = process.signal(Signal::KILL);
@@ -189,7 +189,7 @@ async fn wait_for_first_report(link: FencerLink, time_limit: Duration) -> io::Re
 async fn read_reports(
     fence: &FencerClient,
     launch: &FencerLaunch,
-    sending: &UnixDatagram,
+    reports: &UnixDatagram,
     mut last: FencerReport,
 ) -> &'static str {
     let mut buffer = vec![0; LARGEST];
@@ -199,7 +199,7 @@ async fn read_reports(
         let time_limit = Moment::now().until(last_report + ANSWER_TIMEOUT);
         let said = tokio::select! {
             biased;
-            said = sending.recv(&mut buffer) => said,
+            said = reports.recv(&mut buffer) => said,
             () = fence.ordered.notified() => {
                 if !expected {
                     // The time limit for the answer starts now.
@@ -210,7 +210,7 @@ async fn read_reports(
             () = tokio::time::sleep(time_limit), if expected => {
                 // After the daemon was suspended, reports may wait in the socket. Read them before
                 // giving up.
-                match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, sending.recv(&mut buffer)).await {
+                match tokio::time::timeout(LAST_MESSAGE_TIMEOUT, reports.recv(&mut buffer)).await {
                     Ok(said) => said,
                     Err(_) => return "does not answer",
                 }
